@@ -49,8 +49,8 @@ impl Shard {
         let descriptor = self.local.neighbour(slot).descriptor.clone();
         self.local.shared.directory.put(&descriptor);
         self.router.neighbours.choose_journals(&self.local, &mut self.router.accounts);
-        self.router.neighbours.join_audiences(&mut self.local, &mut self.router.accounts, slot, None);
-        self.router.attach_interest(&mut self.local, slot);
+        self.router.neighbours.join_audiences(&mut self.local, &mut self.router.accounts, None, slot, None);
+        self.router.attach_interest(self.local.neighbour(slot));
         self.router.advise_connection(&self.local, slot, None);
         let at = self.local.now + first_ping + self.router.rng.u64(..=first_ping / 5);
         self.local.due.timers.set(at, (slot, id, Timer::Ping));
@@ -100,11 +100,8 @@ impl Shard {
             self.local.counters.stale_connections += 1;
             return self.close(slot, CloseReason::StaleConnection);
         }
-        self.local.due.timers.set_coarse(
-            self.local.now,
-            self.local.now + nanos(settings.ping_interval),
-            (slot, conn.cid, Timer::Ping),
-        );
+        let at = self.local.now + nanos(settings.ping_interval);
+        self.local.due.timers.set_coarse(self.local.now, at, (slot, conn.cid, Timer::Ping));
         if is_read {
             self.local.send_own_ping(slot);
         }
@@ -153,7 +150,7 @@ impl Shard {
 impl Router {
     fn renew_settings(&mut self, local: &mut Local, slot: ConnSlot, settings: LinkSettings) {
         self.neighbours.tell(local, &mut self.accounts);
-        self.detach_interest(local, slot);
+        self.detach_interest(local.neighbour(slot));
         let neighbour = local.neighbour(slot);
         neighbour.heard.forget_moved(&neighbour.descriptor.settings.role, &settings.role);
         let imports_before = std::mem::replace(&mut neighbour.imports, Filter::new(&settings.imports));
@@ -165,8 +162,8 @@ impl Router {
         });
         let descriptor = neighbour.descriptor.clone();
         local.shared.directory.put(&descriptor);
-        self.attach_interest(local, slot);
-        self.neighbours.join_audiences(local, &mut self.accounts, slot, Some(&imports_before));
+        self.attach_interest(local.neighbour(slot));
+        self.neighbours.join_audiences(local, &mut self.accounts, None, slot, Some(&imports_before));
     }
 
     /// Another configuration is in force, with other accounts, imports and mappings perhaps.
@@ -174,9 +171,9 @@ impl Router {
         self.neighbours.choose_journals(local, &mut self.accounts);
         self.neighbours.recount_audiences(local, &self.accounts, changed);
         for slot in self.neighbours.slots.clone().into_values() {
-            self.forget_retired(local, slot);
-            self.neighbours.join_audiences_of(local, &mut self.accounts, changed, slot, None);
-            self.attach_interest(local, slot);
+            self.forget_retired(local.neighbour(slot));
+            self.neighbours.join_audiences(local, &mut self.accounts, Some(changed), slot, None);
+            self.attach_interest(local.neighbour(slot));
         }
         self.listen_for_latencies(local);
     }
@@ -199,7 +196,7 @@ impl Router {
         local.report_route(slot, RouteEvent::Closed);
         self.neighbours.leave_audiences(slot);
         if !broken(Rule::InterestOutlivesLink) {
-            self.detach_interest(local, slot);
+            self.detach_interest(local.neighbour(slot));
         }
         self.neighbours.tell(local, &mut self.accounts);
         self.neighbours.choose_journals(local, &mut self.accounts);

@@ -13,7 +13,7 @@ use hashbrown::{HashMap, HashSet};
 use super::descriptor::{Holder, NeighbourDescriptor, Stake};
 use super::handover::{Role, RouteAccounts, RouteSettings};
 use super::sent_interest::{LOOP_PREFIX, is_between_servers};
-use super::sort_if_simulated;
+use super::{Neighbour, sort_if_simulated};
 use crate::auth::accounts::load::MemoryCharge;
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::subject::{self, REST};
@@ -254,10 +254,9 @@ impl Router {
     ) {
         let descriptor = local.neighbour(slot).descriptor.clone();
         if matches!(descriptor.settings.role, Role::OutboundGateway { .. }) {
-            let mut interest = std::mem::take(local.account_interest(&self.config.access, slot, account));
-            change(&mut interest);
-            self.assume(&descriptor, &mut interest);
-            *local.account_interest(&self.config.access, slot, account) = interest;
+            let interest = local.account_interest(&self.config.access, slot, account);
+            change(interest);
+            self.assume(&descriptor, interest);
         }
     }
 
@@ -274,11 +273,9 @@ impl Router {
     }
 
     /// Attaches the interest of a neighbour in all accounts that are known, as far as it is not attached.
-    pub(super) fn attach_interest(&mut self, local: &mut Local, slot: ConnSlot) {
-        let neighbour = local.neighbour(slot);
-        let (descriptor, mut heard) = (neighbour.descriptor.clone(), std::mem::take(&mut neighbour.heard));
-        for facts in self.config.access.accounts().values().filter(|_| is_optimistic(&descriptor)) {
-            heard.account(facts.name.as_bytes(), &descriptor);
+    pub(super) fn attach_interest(&mut self, Neighbour { descriptor, heard, .. }: &mut Neighbour) {
+        for facts in self.config.access.accounts().values().filter(|_| is_optimistic(descriptor)) {
+            heard.account(facts.name.as_bytes(), descriptor);
         }
         // Each was asked for when it was first heard of, and may still be queued.
         let asks_again = !self.config.access.is_loading();
@@ -291,19 +288,16 @@ impl Router {
             interest.was_retired = false;
             interest.charge(&self.config.access);
             for (origin, of_origin) in &mut interest.origins {
-                of_origin.holder = Holder::new(&descriptor, Stake::Interest { origin: origin.clone() });
+                of_origin.holder = Holder::new(descriptor, Stake::Interest { origin: origin.clone() });
                 self.set_all(number, of_origin, |weight| (0, weight));
             }
-            self.assume(&descriptor, interest);
+            self.assume(descriptor, interest);
         }
-        local.neighbour(slot).heard = heard;
     }
 
     /// Takes all interest of a neighbour out of the indexes.
-    pub(super) fn detach_interest(&mut self, local: &mut Local, slot: ConnSlot) {
-        let mut heard = std::mem::take(&mut local.neighbour(slot).heard);
-        heard.accounts.values_mut().for_each(|interest| self.detach(interest));
-        local.neighbour(slot).heard = heard;
+    pub(super) fn detach_interest(&mut self, neighbour: &mut Neighbour) {
+        neighbour.heard.accounts.values_mut().for_each(|interest| self.detach(interest));
     }
 
     fn detach(&mut self, interest: &mut AccountInterest) {
@@ -318,11 +312,11 @@ impl Router {
     }
 
     /// Detaches the interest of a neighbour in retired accounts, and forgets those of them in which it has none left.
-    pub(super) fn forget_retired(&mut self, local: &mut Local, slot: ConnSlot) {
-        let (neighbour, access) = (local.neighbour(slot), Arc::clone(&self.config.access));
+    pub(super) fn forget_retired(&mut self, neighbour: &mut Neighbour) {
+        let access = Arc::clone(&self.config.access);
         neighbour.last_account.take_if(|(account, _)| access.is_retired(*account));
-        let (first_mode, mut heard) = (first_mode(&neighbour.descriptor), std::mem::take(&mut neighbour.heard));
-        heard.accounts.retain(|_, interest| {
+        let first_mode = first_mode(&neighbour.descriptor);
+        neighbour.heard.accounts.retain(|_, interest| {
             if interest.number.is_some_and(|number| access.is_retired(number)) {
                 self.detach(interest);
                 interest.was_retired = true;
@@ -330,7 +324,6 @@ impl Router {
             let is_empty = || interest.origins.values().all(|origin| origin.weights.is_empty());
             !(interest.was_retired && interest.mode == first_mode && is_empty())
         });
-        local.neighbour(slot).heard = heard;
     }
 
     fn set_all(&mut self, account: AccountNo, interest: &OriginInterest, old_and_new: fn(u32) -> (u32, u32)) {

@@ -100,6 +100,15 @@ impl RouteAccounts {
 }
 
 impl Audience {
+    /// One without members, for which all present interest counts as told.
+    fn new(view: View, local: &Local, accounts: &Accounts, account: AccountNo) -> Self {
+        let mut audience = Self { view, members: Vec::new(), tally: Tally::default(), deferred: Vec::new() };
+        audience.tally.is_being_filled = true;
+        audience.count_all(local, accounts, account);
+        audience.tally.is_being_filled = false;
+        audience
+    }
+
     /// Counts interest, of a neighbour or of this server, if the audience is told of it.
     fn count(&mut self, holder: Option<&Holder>, key: &[u8], by: i64) {
         if holder.is_some_and(|holder| !self.view.shows(holder, key)) {
@@ -275,10 +284,9 @@ impl Neighbours {
     }
 
     fn tell_changes(&mut self, local: &mut Local, accounts: &Accounts, account: AccountNo) {
-        let mut audiences = std::mem::take(&mut self.audiences[account]);
         let name = accounts[account].name.clone();
         let (mut changes, mut text) = (Vec::new(), Vec::new());
-        for audience in audiences.iter_mut().filter(|audience| audience.tally.has_changes()) {
+        for audience in self.audiences[account].iter_mut().filter(|audience| audience.tally.has_changes()) {
             changes.clear();
             audience.tally.take_changes(|change| changes.push(change));
             // Who replaces a subscription by a wider one misses nothing between the two.
@@ -292,28 +300,16 @@ impl Neighbours {
                 local.say_lines(*slot, &mut text);
             }
         }
-        self.audiences[account] = audiences;
     }
 
     /// Makes a neighbour a member of the audiences that its settings name, and of no other, and tells it the
     /// difference. `imports_before` are the permissions by which it has been told so far, if it has others now.
+    /// That concerns all accounts, or `only` some.
     pub(super) fn join_audiences(
         &mut self,
         local: &mut Local,
         accounts: &mut Accounts,
-        slot: ConnSlot,
-        imports_before: Option<&Filter>,
-    ) {
-        let all = Vec::from_iter(self.audiences.keys());
-        self.join_audiences_of(local, accounts, &all, slot, imports_before);
-    }
-
-    /// The same in some accounts.
-    pub(super) fn join_audiences_of(
-        &mut self,
-        local: &mut Local,
-        accounts: &mut Accounts,
-        numbers: &[AccountNo],
+        only: Option<&[AccountNo]>,
         slot: ConnSlot,
         imports_before: Option<&Filter>,
     ) {
@@ -324,12 +320,16 @@ impl Neighbours {
         let has_to_mention =
             !local.config.info.jetstream && matches!(&descriptor.settings.role, Role::Route(it) if it.has_streams);
         let mut text = Vec::new();
-        for &account in numbers {
-            let name = accounts[account].name.clone();
-            let mut audiences = std::mem::take(&mut self.audiences[account]);
+        for account in only.map_or_else(|| self.audiences.keys().collect(), <[_]>::to_vec) {
+            let (name, audiences) = (accounts[account].name.clone(), &mut self.audiences[account]);
             let old = audiences.iter().position(|audience| audience.members.contains(&slot));
-            let new = View::of(&descriptor, account, &name)
-                .map(|view| audience_of(local, accounts, &mut audiences, account, view));
+            let new = View::of(&descriptor, account, &name).map(|view| {
+                audiences.iter().position(|audience| audience.view == view).unwrap_or_else(|| {
+                    audiences.reserve_first();
+                    audiences.push(Audience::new(view, local, accounts, account));
+                    audiences.len() - 1
+                })
+            });
             if old != new || imports_before.is_some() {
                 let switch = local.config.gateway.clone().filter(|_| descriptor.side == Side::Gateway && old != new);
                 let write_switch = |text: &mut Vec<u8>, is_complete| {
@@ -360,7 +360,6 @@ impl Neighbours {
                 new.inspect(|new| audiences[*new].members.push(slot));
                 audiences.retain(|audience| !audience.members.is_empty());
             }
-            self.audiences[account] = audiences;
         }
         local.say_lines(slot, &mut text);
     }
@@ -377,13 +376,11 @@ impl Neighbours {
     /// Counts anew by another configuration, and tells the difference. The journals have been read by the one before.
     pub(super) fn recount_audiences(&mut self, local: &mut Local, accounts: &Accounts, numbers: &[AccountNo]) {
         for &account in numbers {
-            let mut audiences = std::mem::take(&mut self.audiences[account]);
-            for audience in &mut audiences {
+            for audience in &mut self.audiences[account] {
                 audience.tally.reset();
                 audience.deferred.clone().iter().for_each(|(key, by)| audience.count(None, key, -by));
                 audience.count_all(local, accounts, account);
             }
-            self.audiences[account] = audiences;
             self.tell_changes(local, accounts, account);
         }
     }
@@ -395,25 +392,6 @@ impl Config {
         let name = format!("{} {account}", self.info.server_id);
         [LOOP_PREFIX, &name_hash::<22>(&name)].concat()
     }
-}
-
-/// The place of the audience with this view, which is made if there is none.
-fn audience_of(
-    local: &Local,
-    accounts: &Accounts,
-    audiences: &mut Vec<Audience>,
-    account: AccountNo,
-    view: View,
-) -> usize {
-    audiences.iter().position(|audience| audience.view == view).unwrap_or_else(|| {
-        let mut audience = Audience { view, members: Vec::new(), tally: Tally::default(), deferred: Vec::new() };
-        audience.tally.is_being_filled = true;
-        audience.count_all(local, accounts, account);
-        audience.tally.is_being_filled = false;
-        audiences.reserve_first();
-        audiences.push(audience);
-        audiences.len() - 1
-    })
 }
 
 /// What has to be told to who knows the weights of `before`: new weights, then 0 for keys that have gone.
