@@ -46,11 +46,11 @@ use crate::base::clock::Moment;
 use crate::config::Options;
 use crate::io::driver::Order;
 use crate::io::net::tls::handshakes::{Fallback, Handshake, Handshakes, Opening};
-use crate::io::net::tls::ocsp::{Kind, Ocsp};
+use crate::io::net::tls::ocsp::Ocsp;
 use crate::io::net::upgrades::Upgrades;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::memory::Budget;
-use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
+use crate::shard::snapshot::{ConnKind, Fault, ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
 use crate::topology::{Certificates, Outer, Settings, Topology};
 use crate::wire::info::{ServerInfo, TlsNotice};
@@ -360,7 +360,7 @@ fn opening(options: &Options) -> Option<Opening> {
 }
 
 fn load_tls(options: &TlsOptions, ocsp: &mut Ocsp) -> Result<Context, LoadError> {
-    let context = ocsp.accepting(options, Kind::Client)?;
+    let context = ocsp.accepting(options, ConnKind::Client)?;
     for warning in context.warnings() {
         tracing::warn!("{warning}");
     }

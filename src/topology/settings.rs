@@ -6,7 +6,8 @@ use std::sync::Arc;
 use crate::auth::AccessTable;
 use crate::config::Options;
 use crate::config::links::LinkOptions;
-use crate::io::net::tls::ocsp::{Kind, Ocsp};
+use crate::io::net::tls::ocsp::Ocsp;
+use crate::shard::snapshot::ConnKind;
 use crate::wire::info::ServerInfo;
 use crate::wire::tls::{ClientContext, Context, LoadError, TlsOptions};
 
@@ -52,10 +53,10 @@ impl Certificates {
     pub(crate) fn load(options: &Options, ocsp: &mut Ocsp) -> Result<Self, LoadError> {
         let mut certificates = Self::default();
         if let Some(cluster) = options.routing() {
-            certificates.routes = Contexts::load(&cluster.link, Kind::Route, ocsp)?;
+            certificates.routes = Contexts::load(&cluster.link, ConnKind::Route, ocsp)?;
         }
         if let Some(gateway) = &options.gateway {
-            certificates.gateways = Contexts::load(&gateway.link, Kind::Gateway, ocsp)?;
+            certificates.gateways = Contexts::load(&gateway.link, ConnKind::Gateway, ocsp)?;
             for remote in &gateway.remotes {
                 let Some(mut tls) = remote.tls.clone() else { continue };
                 if let Some(common) = &gateway.link.tls {
@@ -64,14 +65,14 @@ impl Certificates {
                         tls.pinned_certs.clone_from(&common.pinned_certs);
                     }
                 }
-                certificates.remote_gateways.insert(remote.name.clone(), dialling(&tls, Kind::Gateway, ocsp)?);
+                certificates.remote_gateways.insert(remote.name.clone(), dialling(&tls, ConnKind::Gateway, ocsp)?);
             }
         }
         let leafnodes = &options.leafnodes;
-        certificates.leafnodes = accepting(&leafnodes.link, Kind::Leafnode, ocsp)?;
+        certificates.leafnodes = accepting(&leafnodes.link, ConnKind::Leafnode, ocsp)?;
         certificates.leafnodes.iter().flat_map(Context::warnings).for_each(|warning| tracing::warn!("{warning}"));
         for remote in &leafnodes.remotes {
-            let context = remote.tls.as_ref().map(|_| dialling(&leafnodes.tls_of(remote), Kind::Leafnode, ocsp));
+            let context = remote.tls.as_ref().map(|_| dialling(&leafnodes.tls_of(remote), ConnKind::Leafnode, ocsp));
             certificates.remotes.push(context.transpose()?);
         }
         Ok(certificates)
@@ -79,14 +80,14 @@ impl Certificates {
 }
 
 impl Contexts {
-    fn load(link: &LinkOptions, kind: Kind, ocsp: &mut Ocsp) -> Result<Self, LoadError> {
+    fn load(link: &LinkOptions, kind: ConnKind, ocsp: &mut Ocsp) -> Result<Self, LoadError> {
         let Some(tls) = &link.tls else { return Ok(Self::default()) };
         Ok(Self { accepting: accepting(link, kind, ocsp)?, dialling: Some(dialling(tls, kind, ocsp)?) })
     }
 }
 
 /// TLS of the listener, if there is one and it has any.
-fn accepting(link: &LinkOptions, kind: Kind, ocsp: &mut Ocsp) -> Result<Option<Context>, LoadError> {
+fn accepting(link: &LinkOptions, kind: ConnKind, ocsp: &mut Ocsp) -> Result<Option<Context>, LoadError> {
     let Some(tls) = link.port.and(link.tls.as_ref()) else { return Ok(None) };
     if tls.connection_rate_limit.is_some() {
         tracing::warn!("connection_rate_limit has no effect on {}: it is for clients only", plural(kind));
@@ -94,16 +95,16 @@ fn accepting(link: &LinkOptions, kind: Kind, ocsp: &mut Ocsp) -> Result<Option<C
     ocsp.accepting(tls, kind).map(Some)
 }
 
-fn plural(kind: Kind) -> &'static str {
+fn plural(kind: ConnKind) -> &'static str {
     match kind {
-        Kind::Client => "clients",
-        Kind::Route => "routes",
-        Kind::Gateway => "gateways",
-        Kind::Leafnode => "leafnodes",
+        ConnKind::Client => "clients",
+        ConnKind::Route => "routes",
+        ConnKind::Gateway => "gateways",
+        ConnKind::Leafnode => "leafnodes",
     }
 }
 
-fn dialling(tls: &TlsOptions, kind: Kind, ocsp: &mut Ocsp) -> Result<ClientContext, LoadError> {
+fn dialling(tls: &TlsOptions, kind: ConnKind, ocsp: &mut Ocsp) -> Result<ClientContext, LoadError> {
     let context = ocsp.dialling(tls, kind)?;
     for warning in &context.warnings {
         tracing::warn!("{warning}");

@@ -335,13 +335,16 @@ impl Conn {
     /// Prefix of log lines about this connection, as the reference server writes it.
     pub(crate) fn label(&self) -> String {
         let (ip, port, cid) = (self.peer.ip().to_canonical(), self.peer.port(), self.cid);
-        if let Some(neighbour) = &self.neighbour {
-            return format!("{ip}:{port} - {}:{cid}", neighbour.log_names().0);
-        }
-        let mut label = match self.websocket.as_deref() {
-            None => format!("{ip}:{port} - cid:{cid}"),
-            Some(websocket::Facts { forwarded_for: Some(behind), .. }) => format!("{behind}/{ip}:{port} - wid:{cid}"),
-            Some(_) => format!("{ip}:{port} - wid:{cid}"),
+        let id_name = match self.role() {
+            ConnKind::Client if self.websocket.is_some() => "wid",
+            ConnKind::Client => "cid",
+            ConnKind::Route => "rid",
+            ConnKind::Gateway => "gid",
+            ConnKind::Leafnode => "lid",
+        };
+        let mut label = match self.websocket.as_ref().and_then(|facts| facts.forwarded_for.as_ref()) {
+            Some(behind) => format!("{behind}/{ip}:{port} - {id_name}:{cid}"),
+            None => format!("{ip}:{port} - {id_name}:{cid}"),
         };
         if let Some(identity) = &self.identity {
             let ClientIdentity { name, lang, version, user, account } = &**identity;

@@ -111,7 +111,7 @@ impl Shard {
     fn hear_error(&mut self, slot: ConnSlot, text: &[u8]) {
         let neighbour = self.local.neighbour(slot);
         let side = neighbour.descriptor.side;
-        let kind = if side == Side::Route { "Route" } else { neighbour.log_names().1 };
+        let kind = if side == Side::Route { "Route" } else { neighbour.kind().name() };
         let text = String::from_utf8_lossy(text);
         tracing::error!("{} - {kind} Error {text}", self.local.conns[slot].label());
         self.report(slot, Event::Error(text.trim_matches('\'').to_owned()));

@@ -183,7 +183,7 @@ impl Router {
         let conn = &local.conns[slot];
         let (label, id, account) = (conn.label(), conn.cid, &self.config.access.account(conn.account).name);
         let neighbour = local.neighbour(slot);
-        let (kind, text) = (neighbour.log_names().1, reason.monitor_text());
+        let (kind, text) = (neighbour.kind().name(), reason.monitor_text());
         let remote = neighbour.descriptor.settings.server_name.escape_debug();
         let account = match neighbour.role() {
             Role::Leafnode(_) => format!(" - Account: {account}"),

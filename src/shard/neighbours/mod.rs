@@ -156,15 +156,6 @@ impl Neighbour {
     pub(crate) fn subscription_count(&self) -> u64 {
         self.heard.snapshots(false).iter().map(|interest| interest.subscription_count).sum()
     }
-
-    /// What the log calls the connection's id, and the connection.
-    pub(crate) fn log_names(&self) -> (&'static str, &'static str) {
-        match self.role() {
-            Role::Route(_) => ("rid", "Router"),
-            Role::OutboundGateway { .. } | Role::InboundGateway { .. } => ("gid", "Gateway"),
-            Role::Leafnode(_) => ("lid", "Leafnode"),
-        }
-    }
 }
 
 fn dialect(role: &Role) -> Dialect {

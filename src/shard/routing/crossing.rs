@@ -853,7 +853,7 @@ impl Local {
             requester.ver = given(identity.version);
             requester.server = Some(self.config.info.server_name.clone());
             requester.cluster.clone_from(&self.cluster.name);
-            requester.kind = Some(conn.neighbour.as_ref().map_or("Client", |neighbour| neighbour.log_names().1).into());
+            requester.kind = Some(conn.role().name().into());
             let transport = if conn.websocket.is_some() { "websocket" } else { "nats" };
             requester.client_type = conn.neighbour.is_none().then(|| transport.into());
         }

@@ -22,33 +22,12 @@ pub(crate) use peers::check_peer;
 
 use crate::config::Options;
 use crate::io::disk::layout;
+use crate::shard::snapshot::ConnKind;
 use crate::wire::tls::ocsp::{
     Cache, CacheOptions, Inherited, OwnCertificate, PeerCheck, StaplingMode, StaplingOptions,
 };
 use crate::wire::tls::{ClientContext, Context, LoadError, TlsOptions};
 use stapling::{Renewal, Renewals};
-
-/// What a `tls` block is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Client,
-    Route,
-    Gateway,
-    /// As in the reference, these get no staples.
-    Leafnode,
-}
-
-impl Kind {
-    /// The reference's word in log lines.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Client => "Client",
-            Self::Route => "Router",
-            Self::Gateway => "Gateway",
-            Self::Leafnode => "Leafnode",
-        }
-    }
-}
 
 /// OCSP under one configuration. Its staples are renewed until it is dropped.
 #[derive(Debug)]
@@ -90,9 +69,9 @@ impl Ocsp {
     ///
     /// # Errors
     /// As [`Context::load`]; or there is no staple that the mode lets the server run with.
-    pub(crate) fn accepting(&mut self, tls: &TlsOptions, kind: Kind) -> Result<Context, LoadError> {
+    pub(crate) fn accepting(&mut self, tls: &TlsOptions, kind: ConnKind) -> Result<Context, LoadError> {
         let mut context = Context::load(tls)?;
-        if self.staple(context.certificates(), tls, kind)? && kind != Kind::Client {
+        if self.staple(context.certificates(), tls, kind)? && kind != ConnKind::Client {
             context.demand_status(&self.options.urls);
         }
         self.share_cache(&mut context.peer_checks, kind);
@@ -103,7 +82,7 @@ impl Ocsp {
     ///
     /// # Errors
     /// As [`Ocsp::accepting`].
-    pub(crate) fn dialling(&mut self, tls: &TlsOptions, kind: Kind) -> Result<ClientContext, LoadError> {
+    pub(crate) fn dialling(&mut self, tls: &TlsOptions, kind: ConnKind) -> Result<ClientContext, LoadError> {
         let mut context = ClientContext::load_with_peer_checks(tls)?;
         if self.staple(context.certificates(), tls, kind)? {
             context.exchange_staples(tls, kind.name())?;
@@ -144,7 +123,7 @@ impl Ocsp {
         }
     }
 
-    fn share_cache(&self, checks: &mut [PeerCheck], kind: Kind) {
+    fn share_cache(&self, checks: &mut [PeerCheck], kind: ConnKind) {
         for check in checks {
             (check.cache, check.kind) = (self.cache.clone(), kind.name());
             check.cache.inherited.clone_from(self.cache_file.get_or_init(|| read_cache_file(&self.cache.options)));
@@ -152,9 +131,10 @@ impl Ocsp {
     }
 
     /// Gives staples to those of `certificates` that are to have one. Whether there are any.
-    fn staple(&mut self, certificates: &[OwnCertificate], tls: &TlsOptions, kind: Kind) -> Result<bool, LoadError> {
+    fn staple(&mut self, certificates: &[OwnCertificate], tls: &TlsOptions, kind: ConnKind) -> Result<bool, LoadError> {
         let mut has_any = false;
-        for certificate in certificates.iter().filter(|_| kind != Kind::Leafnode) {
+        // As in the reference, leafnodes get no staples.
+        for certificate in certificates.iter().filter(|_| kind != ConnKind::Leafnode) {
             if self.options.mode != StaplingMode::Always && !certificate.must_staple() {
                 continue;
             }

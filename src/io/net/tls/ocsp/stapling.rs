@@ -13,9 +13,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::{Kind, responder, save};
+use super::{responder, save};
 use crate::config::values::duration;
 use crate::host::predecessor;
+use crate::shard::snapshot::ConnKind;
 use crate::wire::tls::TlsOptions;
 use crate::wire::tls::ocsp::{
     OwnCertificate, PeerOptions, Query, Response, Staple, StaplingMode, StaplingOptions, Status,
@@ -53,7 +54,7 @@ impl Renewal {
     pub(super) fn first(
         certificate: &OwnCertificate,
         tls: &TlsOptions,
-        kind: Kind,
+        kind: ConnKind,
         options: &StaplingOptions,
         file: Option<PathBuf>,
         kept: Option<Vec<u8>>,
