@@ -203,6 +203,7 @@ impl Config {
         let websocket = options.websocket.as_ref();
         let websocket_ping_interval = websocket.and_then(|websocket| websocket.ping_interval);
         let websocket_auth_timeout = websocket.and_then(|websocket| websocket.authorization.timeout);
+        let remotes = options.leafnodes.remotes.iter().filter(|remote| !remote.is_disabled);
         Self {
             max_payload: options.max_payload,
             max_control_line: options.max_control_line,
@@ -225,13 +226,7 @@ impl Config {
             rates: Arc::new(options.rates.clone()),
             prefers_local_members: options.prefers_local_members,
             has_scoped_acks: options.has_scoped_acks(),
-            accounts_with_remotes: options
-                .leafnodes
-                .remotes
-                .iter()
-                .filter(|it| !it.is_disabled)
-                .map(|it| it.account.clone())
-                .collect(),
+            accounts_with_remotes: remotes.map(|remote| remote.account.clone()).collect(),
             accepts_leafnodes: options.leafnodes.link.port.is_some(),
             websocket_info: None,
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
@@ -413,7 +408,7 @@ impl Shard {
         self.local.conns.next()
     }
 
-    /// A connection that was placed here has gone before it could be accepted.
+    /// A connection that was placed here has gone, perhaps before it could be accepted.
     pub(crate) fn disown(&self) {
         self.local.shared.connections_by_shard[usize::from(self.id())].fetch_sub(1, Ordering::Relaxed);
     }

@@ -43,9 +43,12 @@ impl Shard {
             if config.access.is_unchanged_for(&conn.basis, conn.account, &before) || !self.enforce_pins(slot) {
                 continue;
             }
-            self.local.ping_earlier(slot);
+            let kind = self.local.conns[slot].kind();
+            // The next ping comes no later than the interval allows.
+            if self.local.conns[slot].pings.due > self.local.now + config.ping_interval(kind) {
+                self.local.start_pings(slot);
+            }
             let conn = &self.local.conns[slot];
-            let kind = conn.kind();
             match conn.stage {
                 Stage::Unauthenticated if !config.access.is_required(kind) => {
                     self.local.conns[slot].stage = Stage::Open;
@@ -67,8 +70,7 @@ impl Shard {
         let count = self.reload(io, config);
         if config.shards > 1 {
             self.new_accounts.pause_for_siblings(&mut self.local, &before);
-            self.router.gather_interest();
-            self.router.siblings.commit_interest();
+            self.router.commit_interest();
             self.router.siblings.ring(io);
         }
         count
@@ -197,14 +199,6 @@ impl Local {
     pub(super) fn open_clients(&self) -> impl Iterator<Item = ConnSlot> {
         let clients = self.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.neighbour.is_none());
         clients.map(|(slot, _)| slot)
-    }
-
-    /// The next ping comes no later than the interval allows.
-    fn ping_earlier(&mut self, slot: ConnSlot) {
-        let conn = &self.conns[slot];
-        if conn.pings.due > self.now + self.config.ping_interval(conn.kind()) {
-            self.start_pings(slot);
-        }
     }
 }
 

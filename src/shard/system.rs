@@ -334,11 +334,12 @@ impl Router {
 
     /// A client has logged in or a link to another server is established; or, with a reason, either is being closed.
     pub(crate) fn advise_connection(&mut self, local: &Local, slot: ConnSlot, end: Option<CloseReason>) {
-        let Some(system) = local.mailbox().and_then(|mailbox| mailbox.account) else { return };
+        let Some(mailbox @ &Mailbox { account: Some(system), .. }) = local.mailbox() else { return };
         let conn = &local.conns[slot];
         let (account, kind) = (conn.account, conn.role());
         if !kind.has_account() || account == system {
-            local.signal(|mailbox| &mailbox.audience_changed);
+            // If a channel is full the thread has yet to look.
+            let _ = mailbox.audience_changed.try_send(());
         }
         if !kind.has_account() {
             return;
@@ -356,7 +357,7 @@ impl Router {
             facts.is_count_heard.store(is_heard, Ordering::Relaxed);
         }
         if is_heard || kind == ConnKind::Leafnode {
-            local.signal(|mailbox| &mailbox.counts_changed);
+            let _ = mailbox.counts_changed.try_send(());
         }
     }
 
@@ -380,14 +381,8 @@ impl Router {
             self.advise(local, (account, &[REFUSED]), describe, account, Some(end), reason);
         }
         if let Some(system) = local.mailbox().and_then(|mailbox| mailbox.account) {
-            self.advise(
-                local,
-                (system, &[&self.config.refusals_subject()]),
-                describe,
-                AccountNo::DEFAULT,
-                Some(end),
-                None,
-            );
+            let subject = self.config.refusals_subject();
+            self.advise(local, (system, &[&subject]), describe, AccountNo::DEFAULT, Some(end), None);
         }
     }
 
@@ -437,13 +432,6 @@ impl Local {
 
     fn mailbox(&self) -> Option<&Mailbox> {
         self.system.as_ref().map(|system| &*system.mailbox)
-    }
-
-    fn signal(&self, which: fn(&Mailbox) -> &Sender<()>) {
-        if let Some(mailbox) = self.mailbox() {
-            // If it is full the thread has yet to look.
-            let _ = which(mailbox).try_send(());
-        }
     }
 }
 

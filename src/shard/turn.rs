@@ -231,8 +231,7 @@ impl Shard {
     pub(super) fn commit_large<I: Io>(&mut self, io: &mut I, mask: SiblingMask) {
         if self.router.siblings.has_large(mask) && !self.router.withholds {
             self.attend_service(io);
-            self.router.gather_interest();
-            self.router.siblings.commit_interest();
+            self.router.commit_interest();
             self.router.siblings.commit_messages(io.now());
             self.router.siblings.ring(io);
         }
@@ -331,8 +330,7 @@ impl Router {
         if self.siblings.is_empty() {
             return;
         }
-        self.gather_interest();
-        self.siblings.commit_interest();
+        self.commit_interest();
         self.siblings.commit_messages(io.now());
         self.siblings.settle(|(slot, cid), sibling, fate| {
             // The connection may have been closed since it fed the list, and its slot may have another one.
@@ -348,12 +346,13 @@ impl Router {
         });
     }
 
-    pub(super) fn gather_interest(&mut self) {
+    /// Publishes the changes of this shard's interest to all siblings.
+    pub(super) fn commit_interest(&mut self) {
         while let Some(account) = self.accounts.changed().for_siblings.pop() {
-            let siblings = &mut self.siblings;
             self.accounts[account]
-                .take_changes(|change| siblings.push_interest(account, None, change.old, change.new, &change.key));
+                .take_changes(|change| self.siblings.push_interest(account, None, change.old, change.new, &change.key));
         }
+        self.siblings.commit_interest();
     }
 }
 

@@ -43,7 +43,7 @@ impl Shard {
         let cid = shared.next_id();
         shared.accepted.fetch_add(1, Ordering::Relaxed);
         let is_full = shared.connections.fetch_add(1, Ordering::Relaxed) >= self.config.max_connections;
-        let nonce = self.config.nonce();
+        let nonce = self.config.access.needs_nonce().then(crate::auth::verify::nonce).flatten().map(Box::from);
         let mut conn = Conn { nonce, ..Conn::new(cid, peer, Stage::Open, self.local.now) };
         (conn.tls, conn.websocket) = (tls.map(Arc::from), websocket);
         if self.config.access.is_required(conn.kind()) {
@@ -237,8 +237,7 @@ impl Shard {
         if conn.neighbour.is_none() {
             self.local.counters.connections -= 1;
             self.local.shared.connections.fetch_sub(1, Ordering::Relaxed);
-            self.local.shared.connections_by_shard[usize::from(self.router.siblings.shard())]
-                .fetch_sub(1, Ordering::Relaxed);
+            self.disown();
         }
         if let Some(reason) = conn.closing {
             io.farewell(slot, reason);
@@ -285,15 +284,9 @@ impl Shard {
     #[must_use]
     pub(crate) fn has_drained_input(&self) -> bool {
         let is_waiting = |conn: &Conn| conn.closing.is_none() && (conn.stops.any() || conn.has_paused_input());
-        let is_answered = self.has_service_answered();
-        is_answered
-            && self
-                .local
-                .due
-                .ready
-                .iter()
-                .filter_map(|slot| self.local.conns.get(*slot))
-                .all(|conn| conn.neighbour.is_some())
+        let mut ready = self.local.due.ready.iter().filter_map(|slot| self.local.conns.get(*slot));
+        self.has_service_answered()
+            && ready.all(|conn| conn.neighbour.is_some())
             && !self.router.siblings.is_spilled()
             && !self.local.conns.iter().any(|(_, conn)| is_waiting(conn))
     }

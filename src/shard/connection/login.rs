@@ -14,7 +14,7 @@ use crate::auth::{Client, Decision, Grant, LoginVerdict, Permits, Refusal};
 use crate::shard::io::Io;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
-use crate::shard::{Config, Local, Shard};
+use crate::shard::{Local, Shard};
 use crate::wire::connect::{self, Connect};
 use crate::wire::errors::{CloseReason, Lapse};
 
@@ -267,12 +267,5 @@ impl Local {
         let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
         let left = u64::try_from(left.as_nanos()).unwrap_or(u64::MAX).min(EXPIRY_LOOK);
         self.due.timers.set(self.now + left, (slot, conn.cid, Timer::Expiry));
-    }
-}
-
-impl Config {
-    /// Text for a client to sign, if there are nkeys.
-    pub(crate) fn nonce(&self) -> Option<Box<str>> {
-        self.access.needs_nonce().then(crate::auth::verify::nonce)?.map(Box::from)
     }
 }

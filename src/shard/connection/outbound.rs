@@ -129,13 +129,7 @@ impl Outbound {
             self.part = part;
             return;
         }
-        if self.part.bytes() > 0 {
-            self.end_part(buffers);
-        }
-        if self.open.capacity() - self.open.len() < bytes {
-            self.next_chunk(buffers, bytes);
-        }
-        self.open.extend_from_slice(buffers.part(part));
+        self.room(buffers, bytes).extend_from_slice(buffers.part(part));
     }
 
     /// Makes the part of a run, if there is one, a reference or a copy that outlives the turn.

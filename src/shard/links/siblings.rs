@@ -89,6 +89,7 @@ pub fn mesh(shards: usize, ring_slots: usize, ring_bytes: usize) -> Vec<MeshEnds
     let posts: Arc<[Post]> = (0..shards).map(|_| Post::default()).collect();
     let links = |shard| MeshEnds { shard, posts: posts.clone(), ring_slots, siblings: Vec::new() };
     let mut all: Vec<MeshEnds> = (0..shards).map(|n| links(n as u16)).collect();
+    // In this order positions follow shard numbers: a shard's own number is left out.
     for a in 0..shards {
         for b in a + 1..shards {
             let (a_to_b, b_from_a) = ring_with_budget(ring_slots, ring_bytes as u64);
@@ -109,10 +110,6 @@ pub fn mesh(shards: usize, ring_slots: usize, ring_bytes: usize) -> Vec<MeshEnds
                 starved: (b_starved, a_starved),
             });
         }
-    }
-    // Positions follow shard numbers: a shard's own number is left out.
-    for links in &mut all {
-        links.siblings.sort_by_key(|link| link.shard);
     }
     all
 }

@@ -19,7 +19,7 @@ pub(super) struct PeerLink {
     pub(super) connections: Vec<Connection>,
     /// Why it is about to be closed. Nothing is queued, read or written any more.
     pub(super) failure: Option<&'static str>,
-    ended: mpsc::Sender<&'static str>,
+    pub(super) ended: mpsc::Sender<&'static str>,
 }
 
 #[derive(Debug)]
@@ -37,16 +37,6 @@ pub(super) struct Connection {
 }
 
 impl PeerLink {
-    pub(super) fn new(
-        id: u64,
-        peer: ServerId,
-        connections: Vec<Connection>,
-        ended: mpsc::Sender<&'static str>,
-    ) -> Self {
-        assert!(!connections.is_empty(), "a link has a connection for each shard");
-        Self { id, peer, connections, failure: None, ended }
-    }
-
     pub(super) fn backlog(&self) -> usize {
         self.connections[0].output.len()
     }

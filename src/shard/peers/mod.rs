@@ -128,7 +128,8 @@ impl Shard {
     pub(crate) fn adopt_link<I: Io>(&mut self, io: &mut I, established: EstablishedLink) {
         let EstablishedLink { id, peer, unread, ended } = established;
         let connections = self.next_link_slots().zip(unread).map(|(slot, unread)| Connection::new(slot, unread));
-        let link = PeerLink::new(id, peer, connections.collect(), ended);
+        let link = PeerLink { id, peer, connections: connections.collect(), failure: None, ended };
+        assert!(!link.connections.is_empty(), "a link has a connection for each shard");
         self.close_links(io, |old| (old.peer == peer).then_some("Replaced"));
         if self.peers.is_empty() {
             self.peers.tick_at = io.now() + TICK;

@@ -60,12 +60,8 @@ impl Shard {
         if !self.local.deliver_burst(&destinations.plain, burst, &publisher) {
             return false;
         }
-        self.local.conns[slot].count_publishes(
-            &mut self.local.counters,
-            burst.count(),
-            burst.payload_bytes,
-            self.local.now,
-        );
+        let conn = &mut self.local.conns[slot];
+        conn.count_publishes(&mut self.local.counters, burst.count(), burst.payload_bytes, self.local.now);
         let mask = destinations.siblings;
         if !mask.is_empty() {
             self.router.feed(&mut self.local, &publisher, mask);

@@ -797,7 +797,7 @@ impl Router {
         };
         let answer = match service.sent.as_deref().filter(|_| is_status()) {
             Some(sent) => Owned::no_responders(sent),
-            None => Owned::renamed(message, back.as_deref()),
+            None => Owned::renamed(message, back.as_deref().unwrap_or_default()),
         };
         let answer = answer.message(message.subject, message.to).redirected(&reply);
         // The requester chose the reply subject, and the responder has no rights in that account.
@@ -901,7 +901,7 @@ pub(crate) struct Owned {
 
 impl Owned {
     /// The message with another reply.
-    fn renamed(message: &Message<'_>, reply: Option<&[u8]>) -> Self {
+    fn renamed(message: &Message<'_>, reply: &[u8]) -> Self {
         let block = match message.tail {
             Tail::Shared { body, .. } => Some(body.clone()),
             Tail::Joined(_) => None,
@@ -929,16 +929,15 @@ impl Owned {
     pub(crate) fn with_body(body: Vec<u8>, header_bytes: usize, reply: &[u8]) -> Self {
         if body.len() > INLINE_BODY_MAX {
             let block = Bytes::from(body);
-            return Self::new(header_bytes, &block.clone(), Some(block), Some(reply));
+            return Self::new(header_bytes, &block.clone(), Some(block), reply);
         }
-        Self::new(header_bytes, &body, None, Some(reply))
+        Self::new(header_bytes, &body, None, reply)
     }
 
-    fn new(header_bytes: usize, body: &[u8], block: Option<Bytes>, reply: Option<&[u8]>) -> Self {
+    fn new(header_bytes: usize, body: &[u8], block: Option<Bytes>, reply: &[u8]) -> Self {
         let (mut header_digits, mut size_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
         let header_text = if header_bytes == 0 { "" } else { header_digits.format(header_bytes) };
         let size_text = size_digits.format(body.len() - 2);
-        let reply = reply.unwrap_or_default();
         let mut bytes = Vec::with_capacity(64 + body.len());
         message::push_arguments(&mut bytes, reply, header_text.as_bytes(), size_text.as_bytes());
         let argument_bytes = bytes.len();
@@ -949,17 +948,12 @@ impl Owned {
     }
 
     pub(crate) fn message<'a>(&'a self, subject: &'a [u8], to: &'a [u8]) -> Message<'a> {
-        Message {
-            subject,
-            to,
-            reply_bytes: self.reply_bytes,
-            header_bytes: self.header_bytes,
-            argument_bytes: self.argument_bytes,
-            tail: match &self.block {
-                None => Tail::Joined(&self.bytes),
-                Some(body) => Tail::Shared { arguments: &self.bytes, body },
-            },
-        }
+        let Self { reply_bytes, header_bytes, argument_bytes, .. } = *self;
+        let tail = match &self.block {
+            None => Tail::Joined(&self.bytes),
+            Some(body) => Tail::Shared { arguments: &self.bytes, body },
+        };
+        Message { subject, to, reply_bytes, header_bytes, argument_bytes, tail }
     }
 }
 

@@ -15,7 +15,6 @@ use crate::shard::links::masks::SiblingPos;
 use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::neighbours::rerouting::{is_group, trailer_of};
 use crate::shard::rules::{Rule, broken};
-use crate::shard::slots::ConnSlot;
 use crate::shard::{Local, Router, Shard};
 use crate::wire::message::{self, Message, Tail};
 
@@ -69,7 +68,8 @@ impl Shard {
         message: &Message<'_>,
     ) {
         let here = (origin.shard == self.router.siblings.shard()).then_some(origin.conn);
-        let publisher = Publisher { origin, here, echo: here.is_none_or(|slot| self.local.echoes(slot, origin.cid)) };
+        let conn = here.and_then(|slot| self.local.conns.get(slot)).filter(|conn| conn.cid == origin.cid);
+        let publisher = Publisher { origin, here, echo: conn.is_none_or(|conn| conn.options.echo) };
         let transit = || Transit::own(account, &publisher, message);
         if flags.remote {
             return self.router.follow_itinerary(&mut self.local, transit(), queues);
@@ -228,13 +228,6 @@ impl Router {
         let conn = &mut local.conns[origin.conn];
         conn.out.write_message(&mut local.buffers, &local.subs[slot].sid, &status);
         local.due.write(origin.conn, conn);
-    }
-}
-
-impl Local {
-    #[inline]
-    fn echoes(&self, slot: ConnSlot, cid: u64) -> bool {
-        self.conns.get(slot).is_none_or(|conn| conn.cid != cid || conn.options.echo)
     }
 }
 

@@ -283,9 +283,7 @@ pub trait Service {
     }
 
     /// Learns the configuration, and with it the accounts: at the start, and after each reload.
-    fn configured(&mut self, now: &Clock, config: &Config, out: &mut Outbox) {
-        let _ = (now, config, out);
-    }
+    fn configured(&mut self, _now: &Clock, _config: &Config, _out: &mut Outbox) {}
 
     /// Takes a message.
     fn message(&mut self, now: &Clock, mail: &ServiceMessage<'_>, out: &mut Outbox);
@@ -309,53 +307,35 @@ pub trait Service {
     fn relayed(&mut self, now: &Clock, from: u16, source: Source, said: &[u8], out: &mut Outbox);
 
     /// What was [asked](Outbox::ask) under this number has gone nowhere: nobody listens to its subject.
-    fn unheard(&mut self, now: &Clock, number: u64, out: &mut Outbox) {
-        let _ = (now, number, out);
-    }
+    fn unheard(&mut self, _now: &Clock, _number: u64, _out: &mut Outbox) {}
 
     /// Whoever gets the messages of this [flow](Letter::flow) has much waiting: for some milliseconds less is welcome.
-    fn stalled(&mut self, now: &Clock, flow: u64) {
-        let _ = (now, flow);
-    }
+    fn stalled(&mut self, _now: &Clock, _flow: u64) {}
 
     /// The connection with this id has fallen behind with its replies, so that what it has asked for should wait; or it
     /// has caught up, or gone.
-    fn set_lag(&mut self, cid: u64, lag: LagState) {
-        let _ = (cid, lag);
-    }
+    fn set_lag(&mut self, _cid: u64, _lag: LagState) {}
 
     /// Something has happened to the route with this id, which is a connection of this shard.
-    fn route_changed(&mut self, cid: u64, event: RouteEvent, out: &mut Outbox) {
-        let _ = (cid, event, out);
-    }
+    fn route_changed(&mut self, _cid: u64, _event: RouteEvent, _out: &mut Outbox) {}
 
     /// Somebody has begun or ceased to listen to a subject that is [watched](Outbox::watch).
-    fn interest_changed(&mut self, account: AccountNo, subject: &[u8]) {
-        let _ = (account, subject);
-    }
+    fn interest_changed(&mut self, _account: AccountNo, _subject: &[u8]) {}
 
     /// The servers with which this one can replicate have changed. Told on every shard, and once at the start if the
     /// server has a cluster block.
-    fn roster_changed(&mut self, now: &Clock, roster: &Roster, out: &mut Outbox) {
-        let _ = (now, roster, out);
-    }
+    fn roster_changed(&mut self, _now: &Clock, _roster: &Roster, _out: &mut Outbox) {}
 
     /// This shard can now, or can no longer, [send frames](Outbox::send_frame) to a peer. A link that is replaced goes
     /// down, then up; no frame of the old one comes after it has gone down.
-    fn link_changed(&mut self, now: &Clock, peer: ServerId, is_up: bool, out: &mut Outbox) {
-        let _ = (now, peer, is_up, out);
-    }
+    fn link_changed(&mut self, _now: &Clock, _peer: ServerId, _is_up: bool, _out: &mut Outbox) {}
 
     /// Takes a frame of a peer, which is never empty and may hold anything. Those of one sending shard come in order:
     /// on the shard of the same number if both servers have equally many, else on any.
-    fn frame(&mut self, now: &Clock, from: ServerId, frame: &[u8], out: &mut Outbox) {
-        let _ = (now, from, frame, out);
-    }
+    fn frame(&mut self, _now: &Clock, _from: ServerId, _frame: &[u8], _out: &mut Outbox) {}
 
     /// The server is going to stop. Clients have not been closed yet, and links stay until the service is stopped.
-    fn hand_over(&mut self, now: &Clock, out: &mut Outbox) {
-        let _ = (now, out);
-    }
+    fn hand_over(&mut self, _now: &Clock, _out: &mut Outbox) {}
 
     /// Whether it is still handing work over to peers. A stop waits for that, for a short time.
     fn is_handing_over(&self) -> bool {
