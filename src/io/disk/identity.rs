@@ -16,21 +16,22 @@ use crate::storage::log::{Format, StoreId};
 
 /// No identity is longer.
 const IDENTITY_BYTES_MAX: usize = 4096;
-/// The format of a store, which tells whether it is encrypted.
-const PLAIN: u32 = 3;
-const ENCRYPTED: u32 = 4;
-/// The same for a store that may have compressed runs, and for one that may have replicas too: see [`Format`].
-const COMPRESSED: u32 = 5;
-const COMPRESSED_ENCRYPTED: u32 = 6;
-const REPLICATED: u32 = 7;
-const REPLICATED_ENCRYPTED: u32 = 8;
-/// The same once its cluster compares histories.
-const LINEAGES: u32 = 9;
-const LINEAGES_ENCRYPTED: u32 = 10;
-/// The earlier formats. Their records are a subset of today's: no NAK delays, candidates for removal, long ranges in sets
-/// of sequence numbers, marks of damage or transactions of several kinds, coarser TTLs, and the first version of removals.
-const EARLIER_PLAIN: u32 = 1;
-const EARLIER_ENCRYPTED: u32 = 2;
+/// The numbers of formats: what the logs may hold, and whether the store is encrypted. The last that fits is written.
+const FORMATS: [(u32, Format, bool); 10] = [
+    // The earlier formats. Their records are a subset of today's: no NAK delays, candidates for removal, long ranges in sets
+    // of sequence numbers, marks of damage or transactions of several kinds, coarser TTLs, and the first version of removals.
+    (1, Format::Plain, false),
+    (2, Format::Plain, true),
+    // Today's.
+    (3, Format::Plain, false),
+    (4, Format::Plain, true),
+    (5, Format::Compressed, false),
+    (6, Format::Compressed, true),
+    (7, Format::Replicated, false),
+    (8, Format::Replicated, true),
+    (9, Format::Lineages, false),
+    (10, Format::Lineages, true),
+];
 
 /// Which store this is, as its files say.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +68,12 @@ pub(crate) enum IdentityFile {
     Missing,
 }
 
+impl IdentityFile {
+    pub(crate) fn sound(self) -> Option<Named> {
+        if let Self::Sound(named) = self { Some(named) } else { None }
+    }
+}
+
 /// Why an identity cannot be told.
 #[derive(Debug)]
 pub(crate) enum IdentityError {
@@ -81,11 +88,9 @@ impl fmt::Display for IdentityError {
         match self {
             Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
             Self::Later(path, format) => {
+                let [.., (latest, ..)] = FORMATS;
                 let path = path.display();
-                write!(
-                    f,
-                    "{path}: format {format} is later than {LINEAGES_ENCRYPTED}, which this version knows; upgrade Leat"
-                )
+                write!(f, "{path}: format {format} is later than {latest}, which this version knows; upgrade Leat")
             }
         }
     }
@@ -93,16 +98,8 @@ impl fmt::Display for IdentityError {
 
 impl Identity {
     pub(crate) fn new(Named { store, logs, is_encrypted, format }: Named) -> Self {
-        let format = match (format, is_encrypted) {
-            (Format::Plain, false) => PLAIN,
-            (Format::Plain, true) => ENCRYPTED,
-            (Format::Compressed, false) => COMPRESSED,
-            (Format::Compressed, true) => COMPRESSED_ENCRYPTED,
-            (Format::Replicated, false) => REPLICATED,
-            (Format::Replicated, true) => REPLICATED_ENCRYPTED,
-            (Format::Lineages, false) => LINEAGES,
-            (Format::Lineages, true) => LINEAGES_ENCRYPTED,
-        };
+        let row = FORMATS.into_iter().rfind(|&(_, holds, encrypts)| (holds, encrypts) == (format, is_encrypted));
+        let (format, ..) = row.expect("each format has its numbers");
         let mut identity = Self { format, store: data_encoding::HEXLOWER.encode(&store.0), logs, checksum: 0 };
         identity.checksum = identity.sum();
         identity
@@ -138,17 +135,8 @@ pub(crate) fn read(directory: &Path) -> Result<IdentityFile, IdentityError> {
     if identity.checksum != identity.sum() {
         return Ok(IdentityFile::Damaged);
     }
-    let (format, is_encrypted) = match identity.format {
-        PLAIN | EARLIER_PLAIN => (Format::Plain, false),
-        ENCRYPTED | EARLIER_ENCRYPTED => (Format::Plain, true),
-        COMPRESSED => (Format::Compressed, false),
-        COMPRESSED_ENCRYPTED => (Format::Compressed, true),
-        REPLICATED => (Format::Replicated, false),
-        REPLICATED_ENCRYPTED => (Format::Replicated, true),
-        LINEAGES => (Format::Lineages, false),
-        LINEAGES_ENCRYPTED => (Format::Lineages, true),
-        later => return Err(IdentityError::Later(path, later)),
-    };
+    let row = FORMATS.into_iter().find(|(number, ..)| *number == identity.format);
+    let (_, format, is_encrypted) = row.ok_or(IdentityError::Later(path, identity.format))?;
     let id = data_encoding::HEXLOWER.decode(identity.store.as_bytes()).ok().and_then(|id| id.try_into().ok());
     let named = |id| IdentityFile::Sound(Named { store: StoreId(id), logs: identity.logs, is_encrypted, format });
     Ok(id.map_or(IdentityFile::Damaged, named))
@@ -156,11 +144,8 @@ pub(crate) fn read(directory: &Path) -> Result<IdentityFile, IdentityError> {
 
 /// How many logs a store has by these of its files. Each may be from before logs were added.
 pub(crate) fn most_logs(named: Named, files: impl Iterator<Item = IdentityFile>) -> u16 {
-    let logs = files.filter_map(|file| match file {
-        IdentityFile::Sound(other) if other.store == named.store => Some(other.logs),
-        _ => None,
-    });
-    logs.fold(named.logs, u16::max)
+    let of_store = files.filter_map(IdentityFile::sound).filter(|other| other.store == named.store);
+    of_store.map(|other| other.logs).fold(named.logs, u16::max)
 }
 
 /// Gives a sound identity this number of logs. One of an earlier format gets the current one, so that earlier versions
@@ -193,8 +178,7 @@ pub(crate) fn allow(directory: &Path, format: Format) -> Result<(), IdentityErro
     let _alone = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
     let directories = [directory.parent().unwrap_or(directory), directory];
     let found = [read(directories[0])?, read(directories[1])?];
-    let sound =
-        found.iter().filter_map(|found| if let IdentityFile::Sound(named) = found { Some(*named) } else { None });
+    let sound = found.into_iter().filter_map(IdentityFile::sound);
     let format = sound.clone().map(|named| named.format).fold(format, Format::max);
     let named = sound.clone().next();
     let named = named.ok_or_else(|| IdentityError::Io(directory.join(IDENTITY), io::ErrorKind::InvalidData.into()))?;

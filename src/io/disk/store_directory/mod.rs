@@ -213,16 +213,10 @@ impl StoreDirectory {
             let directory = log_path(path, *log);
             copies.push((directory.clone(), identity::read(&directory)?));
         }
-        let from_copies = copies.iter().find_map(|(_, told)| match told {
-            IdentityFile::Sound(named) => Some(*named),
-            IdentityFile::Damaged | IdentityFile::Missing => None,
-        });
-        let found = if let IdentityFile::Sound(named) = main { Some(named) } else { from_copies };
-        data_dirs.check_links(found.map(|named| named.store))?;
+        let from_copies = copies.iter().find_map(|(_, told)| told.sound());
+        data_dirs.check_links(main.sound().or(from_copies).map(|named| named.store))?;
         // Only the copies of logs that have compressed runs say so.
-        let format_of =
-            |told: &IdentityFile| if let IdentityFile::Sound(named) = told { Some(named.format) } else { None };
-        let in_copy = copies.iter().filter_map(|(_, told)| format_of(told)).max().unwrap_or_default();
+        let in_copy = copies.iter().filter_map(|(_, told)| Some(told.sound()?.format)).max().unwrap_or_default();
         let latest = |named: Named| Named {
             format: named.format.max(in_copy),
             logs: identity::most_logs(named, copies.iter().map(|(_, told)| *told)),
