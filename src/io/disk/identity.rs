@@ -1,10 +1,8 @@
 //! Which store a directory holds, by the files that say so, and who uses it.
-#![expect(unsafe_code, reason = "system calls without a safe wrapper")]
 
 use std::fmt;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Read as _};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -222,8 +220,7 @@ impl Drop for Lock {
     /// Closing the file is not enough: a child process has a copy of the descriptor until it calls exec, and the lock
     /// would last as long.
     fn drop(&mut self) {
-        // SAFETY: no pointers are passed, and the descriptor is that of an open file.
-        unsafe { libc::flock(self.0.as_raw_fd(), libc::LOCK_UN) };
+        let _ = self.0.unlock();
     }
 }
 
@@ -233,14 +230,10 @@ impl Drop for Lock {
 /// # Errors
 /// When the file cannot be locked.
 pub(crate) fn lock(file: File, how: Use) -> io::Result<Result<Lock, Option<u32>>> {
-    let operation = if how == Use::Alone { libc::LOCK_EX } else { libc::LOCK_SH };
-    // SAFETY: no pointers are passed, and the descriptor is that of an open file.
-    if unsafe { libc::flock(file.as_raw_fd(), operation | libc::LOCK_NB) } == 0 {
-        return Ok(Ok(Lock(file)));
-    }
-    let error = io::Error::last_os_error();
-    if error.kind() != io::ErrorKind::WouldBlock {
-        return Err(error);
+    match if how == Use::Alone { file.try_lock() } else { file.try_lock_shared() } {
+        Ok(()) => return Ok(Ok(Lock(file))),
+        Err(TryLockError::Error(error)) => return Err(error),
+        Err(TryLockError::WouldBlock) => {}
     }
     let mut holder = String::new();
     // It may be gone by now, or have written nothing: then nobody is named.
@@ -253,9 +246,7 @@ pub(crate) fn lock(file: File, how: Use) -> io::Result<Result<Lock, Option<u32>>
 /// # Errors
 /// When the file cannot be locked.
 pub(crate) fn lock_when_free(file: File) -> io::Result<Lock> {
-    // SAFETY: no pointers are passed, and the descriptor is that of an open file.
-    while unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX) } != 0 {
-        let error = io::Error::last_os_error();
+    while let Err(error) = file.lock() {
         if error.kind() != io::ErrorKind::Interrupted {
             return Err(error);
         }
