@@ -24,7 +24,7 @@ use crate::host;
 use crate::io::poller::Poller;
 use crate::io::poller::operations::{Ended, Finished};
 use crate::storage::log::aligned::AlignedBuf;
-use crate::storage::log::index::{self, Source};
+use crate::storage::log::index;
 use crate::storage::log::{Answer, DiskFault, Format, IndexTask, LogId, Outcome, Request, RequestId, Slot};
 
 /// Files of one log that are kept open.
@@ -39,25 +39,8 @@ const REQUEST_BITS: u32 = 48;
 struct Chore {
     log: LogId,
     directory: LogDirectory,
-    id: RequestId,
-    task: Task,
-}
-
-#[derive(Clone, Debug)]
-enum Task {
-    /// With so many bytes.
-    Prepare {
-        slot: Slot,
-        bytes: u32,
-        fill: bool,
-    },
-    Remove(Slot),
-    /// With this content.
-    Note(Vec<u8>),
-    RaiseFormat(Format),
-    BuildIndex(Slot, Source),
-    WriteIndex(Slot, Bytes),
-    RemoveIndex(Slot),
+    /// Neither a commit nor a read.
+    request: Request,
 }
 
 /// One of the two files of a slot.
@@ -136,8 +119,8 @@ impl Files {
         });
         let thread = std::thread::Builder::new().name("leat-files".into()).spawn(move || {
             for chore in todo {
-                match chore.task {
-                    Task::BuildIndex(..) => chore.carry_out_aside(&finish),
+                match chore.request {
+                    Request::Index { task: IndexTask::Build(_), .. } => chore.carry_out_aside(&finish),
                     _ => finish(chore.carry_out()),
                 }
             }
@@ -173,16 +156,6 @@ impl Files {
         };
         let (answered, is_aside) = (answers.len(), matches!(request, Request::Index { task: IndexTask::Build(_), .. }));
         match request {
-            Request::Prepare { id, slot, bytes, fill } => {
-                files.open.remove(&Name::Index(slot));
-                self.chore(log, id, Task::Prepare { slot, bytes, fill }, answers);
-            }
-            Request::Remove { id, slot } => {
-                files.open.retain(|name, _| ![Name::Segment(slot), Name::Index(slot)].contains(name));
-                self.chore(log, id, Task::Remove(slot), answers);
-            }
-            Request::RaiseFormat { id, to } => self.chore(log, id, Task::RaiseFormat(to), answers),
-            Request::Note { id, content } => self.chore(log, id, Task::Note(content), answers),
             Request::Read { id, slot, offset: 0, .. } | Request::Commit { id, slot, offset: 0, .. }
                 if files.has_lost_name(slot) =>
             {
@@ -198,14 +171,21 @@ impl Files {
             Request::Read { id, slot, offset, bytes } => {
                 answers.extend(files.read(poller, log, id, Name::Segment(slot), offset, bytes)?);
             }
-            Request::Index { id, slot, task } => match task {
-                IndexTask::Read { offset, bytes } => {
-                    answers.extend(files.read(poller, log, id, Name::Index(slot), offset, bytes)?);
+            Request::Index { id, slot, task: IndexTask::Read { offset, bytes } } => {
+                answers.extend(files.read(poller, log, id, Name::Index(slot), offset, bytes)?);
+            }
+            request => {
+                if let Request::Prepare { slot, .. } | Request::Remove { slot, .. } = request {
+                    files.open.remove(&Name::Index(slot));
                 }
-                IndexTask::Build(source) => self.chore(log, id, Task::BuildIndex(slot, source), answers),
-                IndexTask::Write(content) => self.chore(log, id, Task::WriteIndex(slot, content), answers),
-                IndexTask::Remove => self.chore(log, id, Task::RemoveIndex(slot), answers),
-            },
+                if let Request::Remove { slot, .. } = request {
+                    files.open.remove(&Name::Segment(slot));
+                }
+                let (id, chore) = (request.id(), Chore { log, directory: files.directory.clone(), request });
+                if self.chores.as_ref().is_none_or(|chores| chores.send(chore).is_err()) {
+                    answers.push(failed(log, id, DiskFault::Io(libc::EIO)));
+                }
+            }
         }
         self.in_flight += usize::from(!is_aside && answers.len() == answered);
         Ok(())
@@ -214,18 +194,6 @@ impl Files {
     /// Whether no file is being changed, and the poller has nothing more to tell.
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight == 0
-    }
-
-    fn chore(&self, log: LogId, id: RequestId, task: Task, answers: &mut Vec<Answer>) {
-        let directory = self.logs.get(&log).map(|files| files.directory.clone());
-        let sent = self
-            .chores
-            .as_ref()
-            .zip(directory)
-            .is_some_and(|(chores, directory)| chores.send(Chore { log, directory, id, task }).is_ok());
-        if !sent {
-            answers.push(failed(log, id, DiskFault::Io(libc::EIO)));
-        }
     }
 
     /// What has ended since the last call.
@@ -383,24 +351,30 @@ impl LogFiles {
 
 impl Chore {
     fn carry_out(self) -> Done {
-        let Self { log, directory, id, task } = self;
+        let Self { log, directory, request } = self;
+        let id = request.id();
         let fault = |error: io::Error| DiskFault::of(&error);
-        let outcome = match task {
-            Task::Prepare { slot, bytes, fill } => {
+        let outcome = match request {
+            Request::Commit { .. } | Request::Read { .. } | Request::Index { task: IndexTask::Read { .. }, .. } => {
+                unreachable!("the poller does that")
+            }
+            Request::Prepare { slot, bytes, fill, .. } => {
                 directory.prepare(slot, bytes, fill).map(|file| Product::Prepared(slot, file)).map_err(fault)
             }
-            Task::Remove(slot) => directory.remove(slot).map(|()| Product::Nothing).map_err(fault),
-            Task::Note(content) => directory.note(&content).map(|()| Product::Nothing).map_err(fault),
-            Task::BuildIndex(slot, source) => index::build(&mut LogReader::new(&directory), slot, &source)
-                .map(|content| Product::Content(Bytes::from_owner(content))),
-            Task::WriteIndex(slot, content) => {
+            Request::Remove { slot, .. } => directory.remove(slot).map(|()| Product::Nothing).map_err(fault),
+            Request::Note { content, .. } => directory.note(&content).map(|()| Product::Nothing).map_err(fault),
+            Request::Index { slot, task: IndexTask::Build(source), .. } => {
+                index::build(&mut LogReader::new(&directory), slot, &source)
+                    .map(|content| Product::Content(Bytes::from_owner(content)))
+            }
+            Request::Index { slot, task: IndexTask::Write(content), .. } => {
                 directory.write_index(slot, &content).map(|()| Product::Replaced(Name::Index(slot))).map_err(fault)
             }
-            Task::RemoveIndex(slot) => {
+            Request::Index { slot, task: IndexTask::Remove, .. } => {
                 directory.remove_index(slot);
                 Ok(Product::Replaced(Name::Index(slot)))
             }
-            Task::RaiseFormat(to) => {
+            Request::RaiseFormat { to, .. } => {
                 identity::allow(directory.path(), to).map(|()| Product::Nothing).map_err(|error| {
                     let what = if to == Format::Compressed { "compressed" } else { "replicated" };
                     tracing::warn!(
@@ -416,7 +390,7 @@ impl Chore {
 
     /// For a chore that changes no file, so that nobody need wait for its end.
     fn carry_out_aside(self, finish: &Arc<impl Fn(Done) + Send + Sync + 'static>) {
-        let (log, id, finish_there) = (self.log, self.id, Arc::clone(finish));
+        let (log, id, finish_there) = (self.log, self.request.id(), Arc::clone(finish));
         let spawned = std::thread::Builder::new().name("leat-index".into()).spawn(move || {
             host::lower_priority(NICENESS);
             // Other chores may have told of free space since this one has looked.
