@@ -23,7 +23,7 @@ use crate::config::IoMethod;
 use crate::io::disk::log_directory::LogDirectory;
 use crate::io::disk::store_directory::StoreDirectory;
 use crate::io::poller::doorbell::Doorbell;
-use crate::shard::connection::secure::{Failure, Severity};
+use crate::shard::connection::secure::{Arrival, Failure, Greeting, Severity};
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Instruction};
 use crate::shard::peers::EstablishedLink;
 use crate::shard::service::{Roster, Service};
@@ -184,22 +184,18 @@ pub(crate) fn run(plan: Plan, started: impl FnOnce()) -> std::io::Result<()> {
     let Plan { logins, opening, listeners, websocket, epoch, spin, .. } = plan;
     let (handshakes, opening) = opening.unzip();
     let mut sockets = Sockets::new(shard.id(), io, bells.clone(), epoch, logins, handshakes)?;
-    let mut watched = |listeners: Vec<TcpListener>| -> std::io::Result<_> {
+    let mut ports = Vec::new();
+    let websocket = websocket.map(|(listeners, upgrades)| (listeners, Some(upgrades)));
+    for (listeners, upgrades) in websocket.into_iter().chain(listeners.into_iter().map(|plain| (plain, None))) {
         let acceptor = Acceptor::new(listeners)?;
-        Ok((sockets.listen(acceptor.descriptor())?, acceptor))
-    };
-    let acceptors = listeners.into_iter().map(&mut watched).collect::<Result<_, _>>()?;
-    let websocket = match websocket {
-        Some((listeners, upgrades)) => Some((watched(listeners)?, upgrades)),
-        None => None,
-    };
+        ports.push(Port { number: sockets.listen(acceptor.descriptor())?, acceptor, upgrades });
+    }
     let directory = service.map(|plan| plan.install(&mut shard, &mut sockets)).transpose()?.flatten();
     started();
     let mut driver = Driver {
         shard,
         sockets,
-        acceptors,
-        websocket,
+        ports,
         shared,
         opening,
         all_orders,
@@ -214,12 +210,18 @@ pub(crate) fn run(plan: Plan, started: impl FnOnce()) -> std::io::Result<()> {
     driver.drive(&orders, Spin::new(spin))
 }
 
+/// Where clients connect.
+struct Port {
+    number: ListenerNumber,
+    acceptor: Acceptor,
+    /// Whatever comes to the WebSocket listener has to become a WebSocket first, elsewhere.
+    upgrades: Option<Upgrades>,
+}
+
 struct Driver {
     shard: Shard,
     sockets: Sockets,
-    /// Of the addresses for clients.
-    acceptors: Vec<(ListenerNumber, Acceptor)>,
-    websocket: Option<((ListenerNumber, Acceptor), Upgrades)>,
+    ports: Vec<Port>,
     shared: Arc<ServerState>,
     /// What comes before the commands of a new connection, if anything does.
     opening: Option<Opening>,
@@ -280,23 +282,13 @@ impl Driver {
                 }
             };
             if self.has_started_accepting {
-                self.wake_acceptors(|number| found.has(number));
-            }
-        }
-    }
-
-    fn wake_acceptors(&mut self, is_ready: impl Fn(ListenerNumber) -> bool) {
-        let websocket = self.websocket.iter_mut().map(|(acceptor, _)| acceptor);
-        for (number, acceptor) in self.acceptors.iter_mut().chain(websocket) {
-            if is_ready(*number) {
-                acceptor.wake();
+                self.ports.iter_mut().filter(|port| found.has(port.number)).for_each(|port| port.acceptor.wake());
             }
         }
     }
 
     fn acceptors(&self) -> impl Iterator<Item = &Acceptor> {
-        let websocket = self.websocket.iter().map(|(acceptor, _)| acceptor);
-        self.acceptors.iter().chain(websocket).map(|(_, acceptor)| acceptor)
+        self.ports.iter().map(|port| &port.acceptor)
     }
 
     /// The last look before sleeping, after the shard has announced it.
@@ -369,7 +361,7 @@ impl Driver {
 
     fn stop_listening(&mut self) -> std::io::Result<()> {
         self.sockets.stop_listening()?;
-        (self.acceptors, self.websocket) = (Vec::new(), None);
+        self.ports.clear();
         Ok(())
     }
 
@@ -396,24 +388,16 @@ impl Driver {
                 self.removal = Some((Instant::now() + SERVICE_STOP_TIME, done));
             }
             Order::SetRoster(roster) => shard.set_roster(sockets, &roster),
-            Order::CountHandovers(answer) => {
-                let _ = answer.send(usize::from(shard.is_service_handing_over()));
-            }
-            Order::HurryPausedInput(answer) => {
-                let _ = answer.send(shard.hurry_paused_input());
-            }
-            Order::LeaveNeighbours(answer) => {
-                let _ = answer.send(shard.leave_neighbours(sockets));
-            }
+            Order::CountHandovers(answer) => _ = answer.send(usize::from(shard.is_service_handing_over())),
+            Order::HurryPausedInput(answer) => _ = answer.send(shard.hurry_paused_input()),
+            Order::LeaveNeighbours(answer) => _ = answer.send(shard.leave_neighbours(sockets)),
             Order::Opened { place, source, outcome } => go_on(shard, sockets, place, source, outcome)?,
             Order::LoginDecided { slot, cid, decision } => shard.login_decided(slot, cid, decision),
-            Order::Snapshot(want, answer) => {
-                let _ = answer.send(shard.snapshot(sockets, &want));
-            }
+            Order::Snapshot(want, answer) => _ = answer.send(shard.snapshot(sockets, &want)),
             Order::System(task) => shard.do_for_system(sockets, task),
             Order::StartAccepting => {
                 self.has_started_accepting = true;
-                self.wake_acceptors(|_| true);
+                self.ports.iter_mut().for_each(|port| port.acceptor.wake());
             }
             Order::StopListening(done) => {
                 self.stop_listening()?;
@@ -426,9 +410,7 @@ impl Driver {
                 shard.drain_input();
                 self.drained.push(done);
             }
-            Order::CloseIdle(answer) => {
-                let _ = answer.send(shard.close_idle(sockets));
-            }
+            Order::CloseIdle(answer) => _ = answer.send(shard.close_idle(sockets)),
             Order::Reload(config, opening, done) => {
                 let (handshakes, opening) = opening.unzip();
                 self.opening = opening;
@@ -444,26 +426,16 @@ impl Driver {
         Ok(())
     }
 
-    /// Whatever comes to the WebSocket listener has to become a WebSocket first, elsewhere.
-    fn accept_websockets(&mut self) {
-        let own = self.shard.id();
-        let Some(((_, acceptor), upgrades)) = &mut self.websocket else { return };
-        for _ in 0..ACCEPTS_PER_TURN {
-            if !acceptor.is_ready() {
-                return;
-            }
-            let Some((stream, peer)) = acceptor.next() else { return };
-            prepare(&stream, peer);
-            upgrades.begin(stream, peer, own);
-        }
-    }
-
     fn accept(&mut self) {
-        self.accept_websockets();
         let own = self.shard.id();
-        for (_, acceptor) in self.acceptors.iter_mut().filter(|(_, acceptor)| acceptor.is_ready()) {
+        for Port { acceptor, upgrades, .. } in self.ports.iter_mut().filter(|port| port.acceptor.is_ready()) {
             for _ in 0..ACCEPTS_PER_TURN {
                 let Some((stream, peer)) = acceptor.next() else { break };
+                if let Some(upgrades) = upgrades {
+                    prepare(&stream, peer);
+                    upgrades.begin(stream, peer, own);
+                    continue;
+                }
                 let chosen = self.shared.place(own);
                 if chosen == own {
                     adopt(&mut self.shard, &mut self.sockets, self.opening, stream, peer);
@@ -482,10 +454,7 @@ fn adopt(shard: &mut Shard, sockets: &mut Sockets, opening: Option<Opening>, str
         Some(opening) => Carrier::Greeting(stream, opening),
     };
     if let Err(error) = sockets.insert(shard.next_slot(), link) {
-        tracing::error!(
-            "Error watching a connection from {peer}: {error}; \
-             it is closed; check the limits of open files and memory"
-        );
+        log_unwatched(&format!("a connection from {peer}"), &error);
         return shard.disown();
     }
     let Some(opening) = opening else {
@@ -504,13 +473,10 @@ fn adopt(shard: &mut Shard, sockets: &mut Sockets, opening: Option<Opening>, str
 fn adopt_websocket(shard: &mut Shard, sockets: &mut Sockets, mut upgraded: Upgraded) {
     let (peer, facts, tls) = (upgraded.peer, std::mem::take(&mut upgraded.facts), upgraded.tls.take());
     if let Err(error) = sockets.insert(shard.next_slot(), upgraded.into_link(shard.max_pending())) {
-        tracing::error!(
-            "Error watching a connection from {peer}: {error}; \
-             it is closed; check the limits of open files and memory"
-        );
+        log_unwatched(&format!("a connection from {peer}"), &error);
         return shard.disown();
     }
-    shard.accept_websocket(sockets, peer, facts, tls);
+    shard.open(sockets, peer, Arrival { greeting: Greeting::Open, tls, websocket: Some(facts) });
 }
 
 fn adopt_neighbour(shard: &mut Shard, sockets: &mut Sockets, link: Carrier, established: Established) {
@@ -520,10 +486,7 @@ fn adopt_neighbour(shard: &mut Shard, sockets: &mut Sockets, link: Carrier, esta
     }
     match sockets.insert(shard.next_slot(), link) {
         Ok(()) => drop(shard.adopt_neighbour(sockets, established)),
-        Err(error) => tracing::error!(
-            "Error watching a connection to {peer}: {error}; \
-             it is closed; check the limits of open files and memory"
-        ),
+        Err(error) => log_unwatched(&format!("a connection to {peer}"), &error),
     }
 }
 
@@ -536,13 +499,14 @@ fn adopt_link(shard: &mut Shard, sockets: &mut Sockets, connections: Vec<Carrier
         }
         // The first read of an empty slot fails, which closes the link.
         if let Err(error) = sockets.insert(slot, connection) {
-            tracing::error!(
-                "Error watching a replication link: {error}; \
-                 it is closed; check the limits of open files and memory"
-            );
+            log_unwatched("a replication link", &error);
         }
     }
     shard.adopt_link(sockets, established);
+}
+
+fn log_unwatched(what: &str, error: &std::io::Error) {
+    tracing::error!("Error watching {what}: {error}; it is closed; check the limits of open files and memory");
 }
 
 /// Sets up the socket of a new connection.

@@ -60,17 +60,6 @@ impl Arrival {
 }
 
 impl Shard {
-    /// Takes over a connection that has become a WebSocket, perhaps inside TLS.
-    pub(crate) fn accept_websocket<I: Io>(
-        &mut self,
-        io: &mut I,
-        peer: SocketAddr,
-        facts: Box<websocket::Facts>,
-        tls: Option<Box<TlsFacts>>,
-    ) -> ConnSlot {
-        self.open(io, peer, Arrival { greeting: Greeting::Open, tls, websocket: Some(facts) })
-    }
-
     /// Takes over a connection that begins with a handshake; with `greets` it gets INFO before that.
     /// `None` if it is one too many, and is closed.
     pub(crate) fn accept_for_handshake<I: Io>(
