@@ -415,9 +415,7 @@ impl Driver {
                 let (handshakes, opening) = opening.unzip();
                 self.opening = opening;
                 // Connections that have been greeted still need those of before.
-                if let Some(handshakes) = handshakes {
-                    sockets.set_handshakes(handshakes);
-                }
+                sockets.handshakes = handshakes.or(sockets.handshakes.take());
                 let _ = done.send((shard.id(), shard.begin_reload(sockets, &config)));
             }
             Order::FinishReload(count) => shard.finish_reload(sockets, count),
@@ -535,19 +533,19 @@ fn go_on(
     }
     match outcome {
         Outcome::Secured(stream, session, facts) => {
-            sockets.come_back(slot, Carrier::tls(stream, *session))?;
+            sockets.put(slot, Carrier::tls(stream, *session))?;
             shard.secured(sockets, slot, Some(facts));
         }
         Outcome::Clear(stream) => {
-            sockets.come_back(slot, Carrier::Plain(stream))?;
+            sockets.put(slot, Carrier::Plain(stream))?;
             shard.secured(sockets, slot, None);
         }
         Outcome::Silent(stream, opening) => {
-            sockets.come_back(slot, Carrier::Greeting(stream, opening))?;
+            sockets.put(slot, Carrier::Greeting(stream, opening))?;
             shard.greet_before_handshake(sockets, slot);
         }
         Outcome::Throttled(stream) => {
-            sockets.come_back(slot, Carrier::Plain(stream))?;
+            sockets.put(slot, Carrier::Plain(stream))?;
             shard.throttled(sockets, slot);
         }
         Outcome::BadHeader(text) => shard.proxy_header_failed(sockets, slot, &text),

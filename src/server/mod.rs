@@ -45,7 +45,7 @@ use crate::auth::callout::request::ServerKeys;
 use crate::base::clock::Moment;
 use crate::config::Options;
 use crate::io::driver::Order;
-use crate::io::net::tls::handshakes::{Fallback, Handshake, Handshakes, Opening};
+use crate::io::net::tls::handshakes::{Handshake, Handshakes, Opening};
 use crate::io::net::tls::ocsp::Ocsp;
 use crate::io::net::upgrades::Upgrades;
 use crate::io::poller::doorbell::Doorbell;
@@ -352,8 +352,7 @@ fn opening(options: &Options) -> Option<Opening> {
         Some(HandshakeFirst::No) if optional => Handshake::Optional,
         Some(HandshakeFirst::No) => Handshake::AfterInfo,
         Some(HandshakeFirst::Yes) => Handshake::First,
-        Some(HandshakeFirst::Within(time)) if optional => Handshake::FirstWithin(time, Fallback::Optional),
-        Some(HandshakeFirst::Within(time)) => Handshake::FirstWithin(time, Fallback::Required),
+        Some(HandshakeFirst::Within(time)) => Handshake::FirstWithin { time, is_optional: optional },
     };
     let proxied = options.proxy_protocol;
     (proxied || handshake != Handshake::None).then_some(Opening { proxied, handshake })

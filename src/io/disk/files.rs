@@ -402,7 +402,7 @@ impl Chore {
     }
 }
 
-fn failed(log: LogId, id: RequestId, fault: DiskFault) -> Answer {
+pub(crate) fn failed(log: LogId, id: RequestId, fault: DiskFault) -> Answer {
     Answer { log, id, outcome: Outcome::Failed(fault), free: None }
 }
 

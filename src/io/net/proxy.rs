@@ -28,19 +28,13 @@ const FIXED_BYTES: usize = 16;
 /// # Errors
 /// What is wrong with the header, as the log says it.
 pub(crate) async fn take_header(stream: &mut TcpStream) -> Result<Option<SocketAddr>, String> {
-    match timeout(HEADER_TIME, read_header(stream)).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err("i/o timeout".to_owned()),
-    }
+    timeout(HEADER_TIME, read_header(stream)).await.map_err(|_| "i/o timeout")?
 }
 
 async fn read_header(stream: &mut TcpStream) -> Result<Option<SocketAddr>, String> {
     match version(stream).await.map_err(|error| format!("failed to read protocol version: {error}"))? {
         Version::None => Ok(None),
-        Version::Text => {
-            let line = read_line(stream).await?;
-            of_line(&line)
-        }
+        Version::Text => of_line(&read_line(stream).await?),
         Version::Binary => {
             let failed = |error: io::Error| format!("failed to read v2 header: {error}");
             let mut header = vec![0; FIXED_BYTES];

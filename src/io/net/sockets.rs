@@ -15,13 +15,13 @@ use super::websocket::{Scratch, WebSocket};
 use crate::auth::Check;
 use crate::base::clock::{self, Time};
 use crate::config::IoMethod;
-use crate::io::disk::files::Files;
+use crate::io::disk::files::{Files, failed};
 use crate::io::disk::log_directory::LogDirectory;
 use crate::io::poller::doorbell::Doorbell;
 use crate::io::poller::{Event, Poller, Token};
 use crate::shard::io::{Io, Recv, Sent};
 use crate::shard::slots::ConnSlot;
-use crate::storage::log::{Answer, DiskFault, LogId, Outcome, Request};
+use crate::storage::log::{Answer, DiskFault, LogId, Request};
 use crate::wire::errors::CloseReason;
 
 /// What carries a connection.
@@ -173,7 +173,8 @@ pub(crate) struct Sockets {
     /// After `files`, which hand operations to it.
     poller: Poller,
     events: Vec<Event>,
-    handshakes: Option<Handshakes>,
+    /// The threads for the handshakes that begin from now on.
+    pub(crate) handshakes: Option<Handshakes>,
     scratch: Scratch,
     /// Connections that have left output for the next turn although their sockets have room.
     yielded: Vec<ConnSlot>,
@@ -257,11 +258,6 @@ impl Sockets {
         Ok(ListenerNumber(number))
     }
 
-    /// Uses these threads for the handshakes that begin from now on.
-    pub(crate) fn set_handshakes(&mut self, handshakes: Handshakes) {
-        self.handshakes = Some(handshakes);
-    }
-
     /// No longer watches the listening sockets, which may then be closed.
     pub(crate) fn stop_listening(&mut self) -> io::Result<()> {
         for (number, listener) in std::mem::take(&mut self.listeners).into_iter().enumerate() {
@@ -280,7 +276,8 @@ impl Sockets {
         self.put(slot, link)
     }
 
-    fn put(&mut self, slot: ConnSlot, link: Carrier) -> io::Result<()> {
+    /// Watches a socket that is new, or back from its handshake.
+    pub(crate) fn put(&mut self, slot: ConnSlot, link: Carrier) -> io::Result<()> {
         let generation = self.next_generation();
         if let Some(stream) = link.stream() {
             self.poller.watch(stream.as_raw_fd(), token(slot, generation))?;
@@ -319,11 +316,6 @@ impl Sockets {
     pub(crate) fn is_away(&self, slot: ConnSlot, generation: u32) -> bool {
         let socket = self.slots.get(slot).and_then(Option::as_ref);
         socket.is_some_and(|socket| socket.generation == generation && matches!(socket.link, Carrier::Away(_)))
-    }
-
-    /// Takes a socket back from the handshake.
-    pub(crate) fn come_back(&mut self, slot: ConnSlot, link: Carrier) -> io::Result<()> {
-        self.put(slot, link)
     }
 
     /// Adds the connections that have become ready to `woken`, without waiting.
@@ -380,19 +372,13 @@ impl Io for Sockets {
     }
 
     fn recv(&mut self, slot: ConnSlot, buf: &mut [u8]) -> Recv {
-        let Self { slots, scratch, .. } = self;
-        let Some(Socket { link, read_on, .. }) = slots.get_mut(slot).and_then(Option::as_mut) else {
-            return Recv::Failed;
-        };
-        link.recv(*read_on, buf, scratch)
+        let Some(Some(socket)) = self.slots.get_mut(slot) else { return Recv::Failed };
+        socket.link.recv(socket.read_on, buf, &mut self.scratch)
     }
 
     fn send(&mut self, slot: ConnSlot, bufs: &[IoSlice<'_>]) -> Sent {
-        let Self { slots, scratch, yielded, .. } = self;
-        let Some(Socket { link, .. }) = slots.get_mut(slot).and_then(Option::as_mut) else {
-            return Sent::Failed;
-        };
-        match link {
+        let Some(Some(socket)) = self.slots.get_mut(slot) else { return Sent::Failed };
+        match &mut socket.link {
             Carrier::Plain(stream) => stream.send_some(bufs),
             Carrier::Greeting(stream, _) => {
                 let outcome = stream.send_some(bufs);
@@ -409,9 +395,9 @@ impl Io for Sockets {
                 outcome
             }
             layered => {
-                let outcome = layered.send(bufs, scratch);
+                let outcome = layered.send(bufs, &mut self.scratch);
                 if layered.yields() {
-                    yielded.push(slot);
+                    self.yielded.push(slot);
                 }
                 outcome
             }
@@ -462,17 +448,11 @@ impl Io for Sockets {
     }
 
     fn file(&mut self, log: LogId, request: Request) {
-        let Self { files, poller, answers, .. } = self;
-        match files {
-            Some(files) => {
-                if let Err(error) = files.begin(poller, log, request, answers) {
-                    self.failed = Some(error);
-                }
-            }
-            None => {
-                let outcome = Outcome::Failed(DiskFault::Missing);
-                answers.push(Answer { log, id: request.id(), outcome, free: None });
-            }
+        let Some(files) = &mut self.files else {
+            return self.answers.push(failed(log, request.id(), DiskFault::Missing));
+        };
+        if let Err(error) = files.begin(&mut self.poller, log, request, &mut self.answers) {
+            self.failed = Some(error);
         }
     }
 
@@ -517,16 +497,6 @@ impl Drop for Sockets {
     }
 }
 
-impl Wire for TcpStream {
-    fn recv(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        recv_now(self, buf)
-    }
-
-    fn send(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
-        send_now(self, bufs)
-    }
-}
-
 /// Whether the peer has closed at least its sending side.
 fn has_ended(stream: &TcpStream) -> bool {
     let mut poll = libc::pollfd { fd: stream.as_raw_fd(), events: libc::POLLRDHUP, revents: 0 };
@@ -535,25 +505,27 @@ fn has_ended(stream: &TcpStream) -> bool {
     ready > 0
 }
 
-fn recv_now(stream: &TcpStream, buf: &mut [u8]) -> io::Result<usize> {
-    // SAFETY: pointer and length come from one live, exclusively borrowed slice.
-    let received = unsafe { libc::recv(stream.as_raw_fd(), buf.as_mut_ptr().cast(), buf.len(), libc::MSG_DONTWAIT) };
-    usize::try_from(received).map_err(|_| io::Error::last_os_error())
-}
+impl Wire for TcpStream {
+    fn recv(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        // SAFETY: pointer and length come from one live, exclusively borrowed slice.
+        let received = unsafe { libc::recv(self.as_raw_fd(), buf.as_mut_ptr().cast(), buf.len(), libc::MSG_DONTWAIT) };
+        usize::try_from(received).map_err(|_| io::Error::last_os_error())
+    }
 
-fn send_now(stream: &TcpStream, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
-    let fd = stream.as_raw_fd();
-    let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-    let sent = if let [only] = bufs {
-        // SAFETY: pointer and length come from one live slice; the kernel only reads it.
-        unsafe { libc::send(fd, only.as_ptr().cast(), only.len(), flags) }
-    } else {
-        // SAFETY: all-zero is a valid `msghdr`: no name, no control data.
-        let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
-        header.msg_iov = bufs.as_ptr().cast_mut().cast();
-        header.msg_iovlen = bufs.len();
-        // SAFETY: `IoSlice` has the layout of `iovec` (std guarantees it); slices outlive the call and are only read.
-        unsafe { libc::sendmsg(fd, &raw const header, flags) }
-    };
-    usize::try_from(sent).map_err(|_| io::Error::last_os_error())
+    fn send(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
+        let fd = self.as_raw_fd();
+        let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+        let sent = if let [only] = bufs {
+            // SAFETY: pointer and length come from one live slice; the kernel only reads it.
+            unsafe { libc::send(fd, only.as_ptr().cast(), only.len(), flags) }
+        } else {
+            // SAFETY: all-zero is a valid `msghdr`: no name, no control data.
+            let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
+            header.msg_iov = bufs.as_ptr().cast_mut().cast();
+            header.msg_iovlen = bufs.len();
+            // SAFETY: `IoSlice` has the layout of `iovec` (std guarantees it); slices outlive the call and are only read.
+            unsafe { libc::sendmsg(fd, &raw const header, flags) }
+        };
+        usize::try_from(sent).map_err(|_| io::Error::last_os_error())
+    }
 }

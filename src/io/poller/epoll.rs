@@ -5,7 +5,6 @@
 //! a file wakes a thread, which wakes the shard.
 #![expect(unsafe_code, reason = "system calls without a safe wrapper")]
 
-use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::ptr;
@@ -14,11 +13,9 @@ use std::time::Duration;
 
 use super::doorbell::Doorbell;
 use super::file_threads::FileThreads;
-use super::operations::Finished;
 use super::{EVENTS, Event, HANGUP, Token};
 use crate::base::sys;
 use crate::host;
-use crate::storage::log::aligned::AlignedBuf;
 
 /// Events taken at once. The kernel keeps the others for the next call.
 const BATCH: usize = 256;
@@ -29,7 +26,7 @@ pub(crate) struct Epoll {
     batch: Box<[libc::epoll_event; BATCH]>,
     /// The kernel waits to the nanosecond, and nobody has forbidden it.
     is_precise: bool,
-    files: FileThreads,
+    pub(super) files: FileThreads,
 }
 
 impl Epoll {
@@ -91,7 +88,8 @@ impl Epoll {
     fn wait_millis(&mut self, millis: libc::c_int) -> io::Result<usize> {
         let (epoll, room) = (self.epoll.as_raw_fd(), self.batch.len() as libc::c_int);
         // SAFETY: there is room for as many events as are asked for.
-        count_of(unsafe { libc::epoll_wait(epoll, self.batch.as_mut_ptr(), room, millis) })
+        let count = unsafe { libc::epoll_wait(epoll, self.batch.as_mut_ptr(), room, millis) };
+        usize::try_from(count).map_err(|_| io::Error::last_os_error())
     }
 
     fn tell(&self, outcome: io::Result<usize>, events: &mut Vec<Event>) -> io::Result<()> {
@@ -109,26 +107,6 @@ impl Epoll {
         }
         Ok(())
     }
-
-    pub(crate) fn commit(&mut self, file: &Arc<File>, offset: u64, data: Vec<Arc<AlignedBuf>>, tag: u64) {
-        self.files.commit(file, offset, data, tag);
-    }
-
-    pub(crate) fn read(&mut self, file: &Arc<File>, offset: u64, bytes: usize, tag: u64) {
-        self.files.read(file, offset, bytes, tag);
-    }
-
-    pub(crate) fn rest(&self) {
-        self.files.rest();
-    }
-
-    pub(crate) fn finished(&mut self) -> Option<Finished> {
-        self.files.finished()
-    }
-}
-
-fn count_of(outcome: libc::c_int) -> io::Result<usize> {
-    usize::try_from(outcome).map_err(|_| io::Error::last_os_error())
 }
 
 #[cfg(test)]

@@ -117,38 +117,34 @@ impl Poller {
         tag: u64,
     ) -> io::Result<()> {
         match self {
-            Self::Uring(uring) => uring.commit(file, offset, data, tag),
-            Self::Epoll(epoll) => {
-                epoll.commit(file, offset, data, tag);
-                Ok(())
-            }
+            Self::Uring(uring) => uring.commit(file, offset, data, tag)?,
+            Self::Epoll(epoll) => epoll.files.commit(file, offset, data, tag),
         }
+        Ok(())
     }
 
     /// Reads up to `bytes` from `offset` of `file` on; as [`Poller::commit`].
     pub(crate) fn read(&mut self, file: &Arc<File>, offset: u64, bytes: usize, tag: u64) -> io::Result<()> {
         match self {
-            Self::Uring(uring) => uring.read(file, offset, bytes, tag),
-            Self::Epoll(epoll) => {
-                epoll.read(file, offset, bytes, tag);
-                Ok(())
-            }
+            Self::Uring(uring) => uring.read(file, offset, bytes, tag)?,
+            Self::Epoll(epoll) => epoll.files.read(file, offset, bytes, tag),
         }
+        Ok(())
     }
 
     /// Gives back memory that only work needs.
     pub(crate) fn rest(&self) {
         match self {
-            Self::Uring(uring) => uring.rest(),
-            Self::Epoll(epoll) => epoll.rest(),
+            Self::Uring(uring) => uring.operations.rest(),
+            Self::Epoll(epoll) => epoll.files.rest(),
         }
     }
 
     /// Operations on files that have ended since the last call.
     pub(crate) fn finished(&mut self) -> Option<Finished> {
         match self {
-            Self::Uring(uring) => uring.finished(),
-            Self::Epoll(epoll) => epoll.finished(),
+            Self::Uring(uring) => uring.operations.finished(),
+            Self::Epoll(epoll) => epoll.files.finished(),
         }
     }
 }

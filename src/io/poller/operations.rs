@@ -6,7 +6,6 @@
 //! that of the write if not.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
@@ -47,12 +46,11 @@ pub(crate) enum Ended {
     Failed(io::Error),
 }
 
-#[derive(Debug)]
 enum Operation {
     Commit {
         tag: u64,
         /// What the kernel reads the places of the buffers from.
-        vectors: Vectors,
+        vectors: Box<[libc::iovec]>,
         data: Vec<Arc<AlignedBuf>>,
         bytes: usize,
         written: Option<i32>,
@@ -64,15 +62,6 @@ enum Operation {
     },
     /// A commit that was [taken apart](Operations::tear). Its key stays in use, for completions that may still come.
     Torn,
-}
-
-/// Places of buffers for the kernel.
-struct Vectors(Box<[libc::iovec]>);
-
-impl fmt::Debug for Vectors {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} buffers", self.0.len())
-    }
 }
 
 /// What was read, in a buffer that goes back to the pool.
@@ -107,7 +96,6 @@ impl Drop for ReadBuffer {
 }
 
 /// Operations in flight and those that have ended.
-#[derive(Debug)]
 pub(crate) struct Operations {
     flying: Slab<Operation>,
     finished: VecDeque<Finished>,
@@ -139,7 +127,7 @@ impl Operations {
         let bytes = data.iter().map(|buffer| buffer.len()).sum();
         let write = opcode::Writev::new(Fd(fd), vectors.as_ptr(), vectors.len() as u32).offset(offset).build();
         let flush = opcode::Fsync::new(Fd(fd)).flags(FsyncFlags::DATASYNC).build();
-        let operation = Operation::Commit { tag, vectors: Vectors(vectors), data, bytes, written: None, flushed: None };
+        let operation = Operation::Commit { tag, vectors, data, bytes, written: None, flushed: None };
         let key = (self.flying.insert(operation) as u64) << 1;
         let silence = if self.writes_are_silent { Flags::SKIP_SUCCESS } else { Flags::empty() };
         let write = write.flags(Flags::IO_LINK | silence).user_data(OPERATION | key);

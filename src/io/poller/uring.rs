@@ -16,7 +16,7 @@ use std::time::Duration;
 use io_uring::types::{Fd, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
-use super::operations::{Finished, Operations};
+use super::operations::Operations;
 use super::{EVENTS, Event, HANGUP, Token};
 use crate::storage::log::aligned::AlignedBuf;
 
@@ -36,7 +36,7 @@ pub(crate) struct Uring {
     /// Events that had to make room before they were asked for.
     early: Vec<Event>,
     /// Reads and writes of files.
-    operations: Operations,
+    pub(super) operations: Operations,
     /// The kernel had no memory for the last submissions.
     is_short: bool,
 }
@@ -122,14 +122,6 @@ impl Uring {
             return Err(error);
         }
         self.make_room(self.ring.params().sq_entries() as usize)
-    }
-
-    pub(crate) fn rest(&self) {
-        self.operations.rest();
-    }
-
-    pub(crate) fn finished(&mut self) -> Option<Finished> {
-        self.operations.finished()
     }
 
     fn drain(&mut self, events: &mut Vec<Event>) {

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use super::*;
 use crate::config::IoMethod;
-use crate::io::poller::operations::Ended;
+use crate::io::poller::operations::{Ended, Finished};
 use crate::io::poller::require;
 
 /// More events at once than the completion queue holds: none is lost.
@@ -135,12 +135,12 @@ fn files_wait_for_memory() {
     uring.commit(&file, 0, vec![Arc::new(block)], 1).unwrap();
     let next = |uring: &mut Uring| loop {
         uring.wait(Some(Duration::from_secs(10)), &mut Vec::new()).unwrap();
-        if let Some(Finished { tag, ended }) = uring.finished() {
+        if let Some(Finished { tag, ended }) = uring.operations.finished() {
             return (tag, ended);
         }
     };
     assert!(matches!(next(&mut uring), (1, Ended::Committed)));
-    assert!(uring.finished().is_none() && !uring.operations.in_flight());
+    assert!(uring.operations.finished().is_none() && !uring.operations.in_flight());
     uring.read(&file, 0, 4096, 2).unwrap();
     let (2, Ended::Read(read)) = next(&mut uring) else { panic!("the read fails") };
     let bytes = read.freeze();

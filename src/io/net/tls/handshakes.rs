@@ -50,17 +50,9 @@ pub(crate) enum Handshake {
     Optional,
     /// The client begins the handshake, and gets INFO after it.
     First,
-    /// As [`Handshake::First`]; a client that does not begin in this time gets INFO without TLS.
-    FirstWithin(Duration, Fallback),
-}
-
-/// What a client that has got INFO without TLS may do then.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fallback {
-    /// As with [`Handshake::AfterInfo`].
-    Required,
-    /// As with [`Handshake::Optional`].
-    Optional,
+    /// As [`Handshake::First`]; a client that does not begin in this time gets INFO without TLS, and goes on as with
+    /// [`Handshake::Optional`] or [`Handshake::AfterInfo`].
+    FirstWithin { time: Duration, is_optional: bool },
 }
 
 impl Opening {
@@ -224,12 +216,9 @@ impl Begin {
                 // Silence and broken sockets are the shard's business, as of any client without TLS.
                 _ => return Ok(Outcome::Clear(stream.into_std()?)),
             },
-            Handshake::FirstWithin(time, fallback) => {
+            Handshake::FirstWithin { time, is_optional } => {
                 if timeout(time, stream.peek(&mut first)).await.is_err() {
-                    let handshake = match fallback {
-                        Fallback::Required => Handshake::AfterInfo,
-                        Fallback::Optional => Handshake::Optional,
-                    };
+                    let handshake = if is_optional { Handshake::Optional } else { Handshake::AfterInfo };
                     return Ok(Outcome::Silent(stream.into_std()?, Opening { proxied: false, handshake }));
                 }
             }
