@@ -20,6 +20,13 @@ pub(crate) struct StreamRecord<'a> {
     pub(crate) account: &'a str,
     pub(crate) created: Time,
     pub(crate) config: &'a StreamConfig,
+    #[serde(flatten)]
+    pub(crate) recorded: Recorded,
+}
+
+/// The members of that which a stream may lack.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Recorded {
     /// A random number of a restored stream. Those from one backup are equal in all else.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) salt: Option<u64>,
@@ -91,24 +98,7 @@ pub(crate) struct KnownConsumer {
     pub(crate) config: ConsumerConfig,
 }
 
-impl<'a> StreamRecord<'a> {
-    pub(crate) fn new(account: &'a str, created: Time, config: &'a StreamConfig) -> Self {
-        Self {
-            account,
-            created,
-            config,
-            salt: None,
-            restored: None,
-            began: None,
-            is_restoring: false,
-            is_candidate: false,
-            number: None,
-            revision: None,
-            earlier_ttls: None,
-            barrier_token: None,
-        }
-    }
-
+impl StreamRecord<'_> {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut meta = STREAM.to_vec();
         serde_json::to_writer(&mut meta, self).expect("plain strings and numbers always serialise");

@@ -19,7 +19,7 @@ use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors;
 use crate::jetstream::cluster::{Assignment, Fence, HomeReport, Origin};
-use crate::jetstream::records::{KnownStream, StreamRecord};
+use crate::jetstream::records::{KnownStream, Recorded, StreamRecord};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::Birth;
 
@@ -114,7 +114,7 @@ impl Home {
         let (&of, _) = self.streams.iter().find(|(_, entry)| {
             let is_named = *entry.account_name == *assignment.account && entry.config.name == assignment.config.name;
             is_named
-                && entry.recorded.created == assignment.created
+                && entry.created == assignment.created
                 && entry.recorded.number.is_none()
                 && !entry.is_channel
                 && !entry.recorded.is_candidate
@@ -139,7 +139,8 @@ impl Home {
         let Assignment { ref account, ref config, created, number, ref servers, origin, .. } = *assignment;
         // Replicas all begin alike. A single one must not pass for an interrupted restore at the next start.
         let is_restoring = origin == Origin::Restoring || origin == Origin::Restored && assignment.has_group();
-        let record = StreamRecord { number: Some(number), is_restoring, ..StreamRecord::new(account, created, config) };
+        let recorded = Recorded { number: Some(number), is_restoring, ..Recorded::default() };
+        let record = StreamRecord { account, created, config, recorded };
         let engine = if is_restoring { while_restoring(config) } else { config.engine(None) };
         let is_only_server = servers[..] == [ServerId::of(&context.server.name)];
         if is_only_server && birth != Birth::Fresh && !engine.is_memory() && !is_restoring {

@@ -44,7 +44,7 @@ impl Streams {
 
     /// Takes a step.
     pub(super) fn scan_ttls(&mut self, context: &mut Context<'_>, agenda: &mut Agenda, of: StreamId) {
-        let Some(entry) = self.get_mut(of).filter(|it| it.account.is_some() && !it.has_yielded) else {
+        let Some(entry) = self.get_mut(of).filter(|it| it.account.is_some() && !it.intake.has_yielded) else {
             return;
         };
         let Some(scan) = &mut entry.intake.ttl_scan else { return };

@@ -14,7 +14,7 @@ use crate::jetstream::api::config::consumer::{ConsumerConfig, DeliverPolicy};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::cluster::{Assignment, HomeReport, Inheritance, InheritedConsumer};
-use crate::jetstream::records::{ConsumerRecord, KnownConsumer, StreamRecord};
+use crate::jetstream::records::{ConsumerRecord, KnownConsumer, Recorded, StreamRecord};
 use crate::storage::consumer::Origin;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Search;
@@ -102,8 +102,8 @@ impl Home {
 
     fn create_candidate(&mut self, context: &mut Context<'_>, assignment: &Assignment, salt: u64) -> StreamId {
         let Assignment { account, config, created, .. } = assignment;
-        let record =
-            StreamRecord { salt: Some(salt), is_candidate: true, ..StreamRecord::new(account, *created, config) };
+        let recorded = Recorded { salt: Some(salt), is_candidate: true, ..Recorded::default() };
+        let record = StreamRecord { account, created: *created, config, recorded };
         let (of, _) = context.create_stream(config.engine(None), &record);
         self.open_assigned(context, of);
         of
@@ -163,14 +163,15 @@ impl Home {
                 );
             }
         }
-        let record = StreamRecord {
+        let recorded = Recorded {
             salt: entry.recorded.salt,
             restored: entry.recorded.restored,
             began: (engine.is_memory() && config.mirror.is_none()).then(|| context.now.time()),
             number: Some(number),
             revision: Some(revision),
-            ..StreamRecord::new(account, created, config)
+            ..Recorded::default()
         };
+        let record = StreamRecord { account, created, config, recorded };
         let updated = context.update_stream(of, engine, &record.encode());
         tracing::info!("JetStream stream '{account} > {}' of the former cluster goes on from here", config.name);
         self.open_assigned(context, of);

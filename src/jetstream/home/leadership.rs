@@ -126,7 +126,7 @@ impl Home {
         entry.intake.batches = Default::default();
         let scans = self.scans.abandon(context, of, entry);
         let tasks = self.agenda.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans);
-        let (tasks, has_yielded) = (Vec::from_iter(tasks), entry.has_yielded);
+        let (tasks, has_yielded) = (Vec::from_iter(tasks), entry.intake.has_yielded);
         tasks.into_iter().for_each(|task| self.drop_task(context, task, has_yielded));
         self.agenda.marked.retain(|(other, _)| *other != of);
         self.pacing.cut_off(of);

@@ -79,7 +79,6 @@ mod widenings;
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
@@ -123,6 +122,7 @@ use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::subjects::Call;
 use super::cluster::{self, Fence, HomeReport};
+use super::records::Recorded;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::{Clock, Tick, Time};
@@ -214,6 +214,8 @@ pub(super) struct StreamEntry {
     account: Option<AccountNo>,
     account_name: Arc<str>,
     config: Arc<StreamConfig>,
+    created: Time,
+    /// A change of it or of `created` lasts once the [record](super::records::StreamRecord) is stored.
     recorded: Recorded,
     /// It is a channel of NATS Streaming.
     is_channel: bool,
@@ -221,8 +223,6 @@ pub(super) struct StreamEntry {
     is_replica: bool,
     /// Raised when this server of a cluster began to serve it.
     fence: Fence,
-    /// It has left its subscriptions to the [`Forwarding`].
-    has_yielded: bool,
     /// No client could come before.
     served_since: Tick,
     /// In a cluster: until when requests may have been lost or refused, unless it is new or was handed over whole.
@@ -240,24 +240,11 @@ pub(super) struct StreamEntry {
     intake: Intake,
 }
 
-/// What the [record](super::records::StreamRecord) of a stream has beside account and configuration. A change lasts once that is stored.
-#[derive(Debug, Default)]
-struct Recorded {
-    created: Time,
-    salt: Option<u64>,
-    restored: Option<Time>,
-    began: Option<Time>,
-    is_restoring: bool,
-    is_candidate: bool,
-    number: Option<u64>,
-    revision: Option<u64>,
-    earlier_ttls: Option<RangeInclusive<u64>>,
-    barrier_token: Option<u64>,
-}
-
 /// What is on its way into a stream, and what is remembered of that to save reads.
 #[derive(Debug, Default)]
 struct Intake {
+    /// The stream has left its subscriptions to the [`Forwarding`].
+    has_yielded: bool,
     backlog: Backlog,
     ttl_scan: Option<Box<earlier_ttls::TtlScan>>,
     /// Batches that are not complete.

@@ -122,7 +122,7 @@ impl StreamEntry {
             account_name,
             charge: Charge::new(account, &config),
             config: Arc::new(config),
-            recorded: Recorded { created, ..Recorded::default() },
+            created,
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             ..Self::default()
         });
@@ -134,7 +134,6 @@ impl StreamEntry {
     pub(super) fn found(known: KnownStream, domain: Option<&str>) -> Box<Self> {
         let mut entry = Self::new(None, known.account.into(), known.config, known.created, domain);
         entry.recorded = Recorded {
-            created: known.created,
             salt: known.salt,
             restored: known.restored,
             began: known.began,
@@ -150,7 +149,7 @@ impl StreamEntry {
 
     /// The time of its creation, for clients and copiers.
     pub(super) fn shown_created(&self) -> Time {
-        self.recorded.began.unwrap_or(self.recorded.created)
+        self.recorded.began.unwrap_or(self.created)
     }
 
     /// The numbers of the stream as answers show them.
@@ -160,22 +159,8 @@ impl StreamEntry {
 
     /// What the store is to keep of it.
     pub(super) fn record(&self) -> StreamRecord<'_> {
-        let Recorded { created, salt, restored, began, is_restoring, is_candidate, number, revision, .. } =
-            self.recorded;
-        StreamRecord {
-            account: &self.account_name,
-            created,
-            config: &self.config,
-            salt,
-            restored,
-            began,
-            is_restoring,
-            is_candidate,
-            number,
-            revision,
-            earlier_ttls: self.recorded.earlier_ttls.clone(),
-            barrier_token: self.recorded.barrier_token,
-        }
+        let recorded = self.recorded.clone();
+        StreamRecord { account: &self.account_name, created: self.created, config: &self.config, recorded }
     }
 
     /// Makes ready what the configuration says of messages that come.
@@ -349,7 +334,7 @@ impl Home {
     fn create_stream(&mut self, context: &mut Context<'_>, requester: Requester, config: StreamConfig) {
         let Some(account) = context.server.accounts.get(requester.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
-        let record = StreamRecord::new(&name, created, &config);
+        let record = StreamRecord { account: &name, created, config: &config, recorded: Recorded::default() };
         let (of, pending) = context.create_stream(config.engine(None), &record);
         context.store.set_compression(of, config.is_compressed());
         let domain = context.server.options.domain.as_deref();

@@ -190,9 +190,9 @@ impl Forwarding {
 
     /// From now on, what comes for a stream is for its next leader.
     pub(super) fn begin(&mut self, context: &mut Context<'_>, streams: &mut Streams, of: StreamId, group: GroupId) {
-        let entry = streams.get_mut(of).filter(|entry| !entry.has_yielded);
+        let entry = streams.get_mut(of).filter(|entry| !entry.intake.has_yielded);
         let Some((account, entry)) = entry.and_then(|entry| Some((entry.account?, entry))) else { return };
-        entry.has_yielded = true;
+        entry.intake.has_yielded = true;
         let entry = &streams[of];
         if entry.is_replica && context.server.membership.version < ClusterVersion::PAUSES {
             return self.resubscribe(context, streams, account, of, Some(&entry.config), None);

@@ -23,7 +23,6 @@ use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors;
 use crate::jetstream::catalog::Creation;
-use crate::jetstream::records::StreamRecord;
 use crate::shard::service::ServiceMessage;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
@@ -67,10 +66,9 @@ impl Home {
     ) {
         let Some(account) = context.server.accounts.get(requester.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
-        let record = StreamRecord { is_restoring: true, ..StreamRecord::new(&name, created, &config) };
-        let (of, pending) = context.create_stream(while_restoring(&config), &record);
         let mut entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
         entry.recorded.is_restoring = true;
+        let (of, pending) = context.create_stream(while_restoring(&entry.config), &entry.record());
         self.streams.insert(of, entry);
         self.receive_archive(context, requester, of, Owner::Catalog(creation), pending);
     }
@@ -154,7 +152,7 @@ impl Home {
             Err(why) => return self.restores.give_up(context, &mut self.agenda.answers, of, &why),
         };
         let entry = self.streams.get_mut(of).expect("a restore ends with its stream");
-        (entry.recorded.created, entry.recorded.restored) = (created, Some(context.now.time()));
+        (entry.created, entry.recorded.restored) = (created, Some(context.now.time()));
         (entry.recorded.salt, entry.recorded.is_candidate) =
             (Some(context.random.u64(..)), context.server.options.imports_candidates);
         (entry.recorded.is_restoring, entry.recorded.revision) = (false, entry.recorded.number.map(|_| 0));

@@ -64,7 +64,7 @@ impl Sourcing<'_> {
         }
         let entry = &self.streams[of];
         let (config, account) = (entry.config.clone(), entry.account_name.clone());
-        let (server, created, salt) = (context.server, entry.recorded.created, entry.recorded.salt.unwrap_or(0));
+        let (server, created, salt) = (context.server, entry.created, entry.recorded.salt.unwrap_or(0));
         let owner =
             Owner { config: &config, account: &account, domain: server.options.domain.as_deref(), created, salt };
         if let Some((sourcers, mut home)) = self.sourcers(of) {
