@@ -547,25 +547,23 @@ fn checked_bytes(directory: &Path) -> Vec<(u32, std::ops::Range<u64>)> {
     let store = StoreDirectory::open(directory).expect("the store should open");
     let mut files = store.files(LogId(0), &|_| {});
     let mut checked = Vec::new();
-    survey(&mut files, LogId(0), STORE, |survey| {
-        for found in survey.segments() {
-            let slot = found.slot.0;
-            checked.push((slot, 0..4096));
-            survey.scan(found.head.segment, Depth::Contents, |step| {
-                if let Step::Batch(batch) = step {
-                    let start = u64::from(batch.head().position.offset());
-                    let runs = batch.runs().count() as u64;
-                    checked.push((slot, start..start + 128 * (1 + runs)));
-                    for run in batch.runs() {
-                        let start = u64::from(run.entry.offset);
-                        assert_ne!(run.entry.kind, Kind::RaftMark);
-                        checked.push((slot, start..start + u64::from(run.entry.bytes)));
-                    }
+    let mut survey = survey(&mut files, LogId(0), STORE).expect("the log should open");
+    for found in survey.segments() {
+        let slot = found.slot.0;
+        checked.push((slot, 0..4096));
+        survey.scan(found.head.segment, Depth::Contents, |step| {
+            if let Step::Batch(batch) = step {
+                let start = u64::from(batch.head().position.offset());
+                let runs = batch.runs().count() as u64;
+                checked.push((slot, start..start + 128 * (1 + runs)));
+                for run in batch.runs() {
+                    let start = u64::from(run.entry.offset);
+                    assert_ne!(run.entry.kind, Kind::RaftMark);
+                    checked.push((slot, start..start + u64::from(run.entry.bytes)));
                 }
-            });
-        }
-    })
-    .expect("the log should open");
+            }
+        });
+    }
     checked
 }
 

@@ -203,8 +203,7 @@ pub(crate) fn inspect(directory: &StoreDirectory) -> Result<Inspection, Unusable
 fn inspect_log(directory: &StoreDirectory, log: LogId) -> Result<LogFacts, Unusable> {
     let refused = |refusal| Unusable::at(&directory.path_of(log), refusal);
     let mut files = directory.files(log, &|_| {});
-    let (mut facts, last) =
-        survey(&mut files, log, directory.store, |survey| facts_of_log(log, survey)).map_err(refused)?;
+    let (mut facts, last) = facts_of_log(log, &mut survey(&mut files, log, directory.store).map_err(refused)?);
     let slots = files.slots().map_err(|fault| refused(crate::storage::log::recovery::Refusal::Unlistable(fault)))?;
     facts.file_bytes = slots.iter().map(|(_, bytes)| bytes).sum();
     let mut reading = Reading::open(files, log, directory.store, last).map_err(refused)?;
@@ -234,7 +233,7 @@ fn inspect_log(directory: &StoreDirectory, log: LogId) -> Result<LogFacts, Unusa
 }
 
 /// What the files tell by themselves, and when the last batch was written.
-fn facts_of_log<F: Files>(log: LogId, survey: &mut Survey<'_, '_, F>) -> (LogFacts, Time) {
+fn facts_of_log<F: Files>(log: LogId, survey: &mut Survey<'_, F>) -> (LogFacts, Time) {
     let (mut segments, mut last) = (Vec::new(), None);
     for found in survey.segments() {
         segments.push(facts_of_segment(survey, &found, &mut last));
@@ -247,7 +246,7 @@ fn facts_of_log<F: Files>(log: LogId, survey: &mut Survey<'_, '_, F>) -> (LogFac
         batches: segments.iter().map(|segment| segment.batches).sum(),
         last_batch: last.map(|(batch, _)| batch),
         last_batch_time: last.map(|(_, time)| describe::time(time)),
-        end: survey.end().map(|end| end.position.into()),
+        end: survey.end().map(Place::from),
         spare: spare.collect(),
         foreign: foreign.collect(),
         segments,
@@ -258,7 +257,7 @@ fn facts_of_log<F: Files>(log: LogId, survey: &mut Survey<'_, '_, F>) -> (LogFac
 }
 
 fn facts_of_segment<F: Files>(
-    survey: &mut Survey<'_, '_, F>,
+    survey: &mut Survey<'_, F>,
     found: &FoundSegment,
     last: &mut Option<(u64, Time)>,
 ) -> SegmentFacts {

@@ -31,18 +31,16 @@ pub(in crate::cli) fn open<'a>(
 ) -> Result<Reading<'a>, Unusable> {
     let refused = |refusal| Unusable::at(&directory.path_of(log), refusal);
     let mut files = directory.files(log, on_read);
-    let time = survey(&mut files, log, directory.store, |survey| {
-        let mut time = 0;
-        if let Some(end) = survey.end() {
-            survey.scan(end.position.segment(), Depth::Indexes, |step| {
-                if let Step::Batch(batch) = step {
-                    time = batch.head().time;
-                }
-            });
-        }
-        time
-    });
-    Reading::open(files, log, directory.store, time.map_err(refused)?).map_err(refused)
+    let mut survey = survey(&mut files, log, directory.store).map_err(refused)?;
+    let mut time = 0;
+    if let Some(end) = survey.end() {
+        survey.scan(end.segment(), Depth::Indexes, |step| {
+            if let Step::Batch(batch) = step {
+                time = batch.head().time;
+            }
+        });
+    }
+    Reading::open(files, log, directory.store, time).map_err(refused)
 }
 
 impl<'a> Reading<'a> {

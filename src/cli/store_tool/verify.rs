@@ -77,7 +77,7 @@ fn verify_log(directory: &StoreDirectory, log: LogId, on_read: &dyn Fn(u64)) -> 
     let named = |of: StreamId| (of, describe::stream(of.get(), name(of).as_deref(), reading.is_set_aside(of)));
     let (names, replicas) = (store.streams().map(named).collect(), reading.report.replicas.keys().copied().collect());
     let mut audit = Audit { directory: directory_of(log), names, replicas, ..Audit::default() };
-    survey(&mut files, log, directory.store, |survey| audit.log(survey, store)).map_err(refused)?;
+    audit.log(&mut survey(&mut files, log, directory.store).map_err(refused)?, store);
     audit.opened(&reading);
     Ok(audit.verdict)
 }
@@ -111,7 +111,7 @@ struct Open {
 }
 
 impl Audit {
-    fn log<F: Files>(&mut self, survey: &mut Survey<'_, '_, F>, store: &Store) {
+    fn log<F: Files>(&mut self, survey: &mut Survey<'_, F>, store: &Store) {
         let mut before: Option<(FoundSegment, Next)> = None;
         let segments = survey.segments();
         for found in &segments {
@@ -154,12 +154,7 @@ impl Audit {
     }
 
     /// Reads a segment. Tells what must follow it, if that is known.
-    fn segment<F: Files>(
-        &mut self,
-        survey: &mut Survey<'_, '_, F>,
-        found: &FoundSegment,
-        store: &Store,
-    ) -> Option<Next> {
+    fn segment<F: Files>(&mut self, survey: &mut Survey<'_, F>, found: &FoundSegment, store: &Store) -> Option<Next> {
         self.verdict.segments += 1;
         let (mut sealed, mut lost_end) = (false, false);
         let end = survey.scan(found.head.segment, Depth::Contents, |step| match step {

@@ -26,28 +26,30 @@ const PART_MISSING: &str = "a part of a snapshot is missing";
 /// The latest checkpoint, the one before it, and the bytes of the latest's snapshots.
 pub(super) type KnownCheckpoints = (Checkpoint, Option<Checkpoint>, u64);
 
-impl<F: Files, V: Visitor> Opening<'_, F, V> {
+/// What the latest usable checkpoint says, and where it is.
+type Restored = (CheckpointEnd, KnownCheckpoints);
+
+impl<F: Files> Opening<'_, F> {
     /// Reads the latest checkpoint that can be used and tells its snapshots.
-    pub(super) fn restore(&mut self, end: &LastSegment) -> (Option<CheckpointEnd>, Option<KnownCheckpoints>, u64) {
-        let Some(mut position) = end.checkpoint else { return (None, None, 1) };
+    pub(super) fn restore(&mut self, end: &LastSegment, visitor: &mut impl Visitor) -> Option<Restored> {
+        let mut position = end.checkpoint?;
         loop {
-            match self.try_checkpoint(position) {
+            match self.try_checkpoint(position, visitor) {
                 Ok((content, bytes)) => {
                     let checkpoint = Checkpoint { end: position, floor: content.floor.unwrap_or(position) };
                     let previous = content.previous.and_then(|previous| {
                         let content = self.checkpoint_at(previous).ok()?;
                         Some(Checkpoint { end: previous, floor: content.floor? })
                     });
-                    let next_stream_id = content.next_stream_id;
-                    return (Some(content), Some((checkpoint, previous, bytes)), next_stream_id);
+                    return Some((content, (checkpoint, previous, bytes)));
                 }
                 Err((at, reason)) => {
                     let slot = self.segments.get(&at.segment()).map(|found| found.slot);
                     self.repairs.push(Repair::DamagedCheckpoint { at, slot, reason });
-                    self.visitor.reset();
+                    visitor.reset();
                     let Some(previous) = self.checkpoint_before(position) else {
                         self.repairs.push(Repair::NoCheckpoint);
-                        return (None, None, 1);
+                        return None;
                     };
                     position = previous;
                 }
@@ -109,7 +111,11 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
     }
 
     /// Reads a checkpoint and tells its snapshots. If that fails: in which batch, and why.
-    fn try_checkpoint(&mut self, position: Position) -> Result<(CheckpointEnd, u64), (Position, &'static str)> {
+    fn try_checkpoint(
+        &mut self,
+        position: Position,
+        visitor: &mut impl Visitor,
+    ) -> Result<(CheckpointEnd, u64), (Position, &'static str)> {
         let content = self.checkpoint_at(position).map_err(|reason| (position, reason))?;
         let positions = content.snapshots.iter().flat_map(|(_, chunks)| chunks).copied().collect();
         let mut total = 0;
@@ -130,7 +136,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
                 return Err((position, PART_MISSING));
             }
             total += parts.data.len() as u64;
-            self.visitor.snapshot(*stream, parts.data).map_err(|reason| (position, reason))?;
+            visitor.snapshot(*stream, parts.data).map_err(|reason| (position, reason))?;
         }
         Ok((content, total))
     }

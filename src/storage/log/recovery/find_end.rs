@@ -1,7 +1,7 @@
 //! Second step: where the log ends.
 
 use super::scan::{Depth, Plan, Proven, Step, Tail};
-use super::{Files, Opening, Refusal, Repair, SegmentFile, Visitor, scan};
+use super::{Files, Opening, Refusal, Repair, SegmentFile, scan};
 use crate::storage::log::format::batch::Next;
 use crate::storage::log::format::note::Note;
 use crate::storage::log::format::run::Kind;
@@ -37,7 +37,7 @@ impl LastSegment {
     }
 }
 
-impl<F: Files, V: Visitor> Opening<'_, F, V> {
+impl<F: Files> Opening<'_, F> {
     /// Finds the end of the log: the end of the newest segment in which something was flushed. `None` if there is no
     /// such segment.
     ///

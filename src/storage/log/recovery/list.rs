@@ -1,7 +1,7 @@
 //! First step: which segment each file holds, and which files are spare or not to be touched.
 
 use super::scan::Step;
-use super::{Files, Opening, Refusal, Repair, SegmentFile, Visitor, scan};
+use super::{Files, Opening, Refusal, Repair, SegmentFile, scan};
 use crate::storage::log::format::batch::{Expect, Next, parse_index};
 use crate::storage::log::format::field::u32_at;
 use crate::storage::log::format::flaw::{Defect, Flaw};
@@ -10,7 +10,7 @@ use crate::storage::log::format::segment::SegmentHead;
 use crate::storage::log::ids::{BLOCK_BYTES, Position, SegmentNo, Slot, Time};
 use crate::storage::log::segments::Spare;
 
-impl<F: Files, V: Visitor> Opening<'_, F, V> {
+impl<F: Files> Opening<'_, F> {
     /// Finds out what each file holds.
     pub(super) fn list(&mut self) -> Result<(), Refusal> {
         self.read_note();

@@ -165,9 +165,8 @@ impl SegmentFile {
 }
 
 /// A log that is being opened. Its methods are in one file for each step.
-struct Opening<'a, F, V> {
+struct Opening<'a, F> {
     files: &'a mut F,
-    visitor: &'a mut V,
     log: LogId,
     store: StoreId,
     segments: BTreeMap<SegmentNo, SegmentFile>,
@@ -193,7 +192,7 @@ pub(crate) fn recover<F: Files, V: Visitor>(
     options: Options,
     visitor: &mut V,
 ) -> Result<Recovered, Refusal> {
-    let mut opening = Opening::new(files, visitor, id, store);
+    let mut opening = Opening::new(files, id, store);
     opening.list()?;
     let empty = opening.empty_files();
     let mut table = Segments::new(options.sizes, options.bytes_max);
@@ -204,11 +203,11 @@ pub(crate) fn recover<F: Files, V: Visitor>(
         let Opening { repairs, suspects, .. } = opening;
         return Ok(Recovered { log, repairs, suspects, empty, batches: 0, written_at: None });
     };
-    let (content, checkpoints, mut next_stream_id) = opening.restore(&end);
+    let (content, checkpoints) = opening.restore(&end, visitor).unzip();
     opening.drop_recycled(content.as_ref(), checkpoints.as_ref());
     opening.tell_heads(content.as_ref());
-    let walked = opening.walk(content.as_ref(), &end);
-    next_stream_id = next_stream_id.max(walked.greatest_stream_id + 1);
+    let walked = opening.walk(content.as_ref(), &end, visitor);
+    let mut next_stream_id = content.as_ref().map_or(1, |it| it.next_stream_id).max(walked.greatest_stream_id + 1);
     let lacks_file = |repair: &Repair| {
         matches!(repair, Repair::NoCheckpoint | Repair::MissingSegments { .. } | Repair::NewestMissing { .. })
     };
@@ -246,11 +245,10 @@ pub(crate) fn recover<F: Files, V: Visitor>(
     Ok(Recovered { log, repairs, suspects, empty, batches, written_at })
 }
 
-impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
-    fn new(files: &'a mut F, visitor: &'a mut V, log: LogId, store: StoreId) -> Self {
+impl<'a, F: Files> Opening<'a, F> {
+    fn new(files: &'a mut F, log: LogId, store: StoreId) -> Self {
         Self {
             files,
-            visitor,
             log,
             store,
             segments: BTreeMap::new(),

@@ -26,9 +26,14 @@ pub(super) struct Walked {
     pub(super) erase: Vec<SegmentNo>,
 }
 
-impl<F: Files, V: Visitor> Opening<'_, F, V> {
+impl<F: Files> Opening<'_, F> {
     /// Tells the visitor everything from where the checkpoint says, or from the beginning.
-    pub(super) fn walk(&mut self, content: Option<&CheckpointEnd>, end: &LastSegment) -> Walked {
+    pub(super) fn walk(
+        &mut self,
+        content: Option<&CheckpointEnd>,
+        end: &LastSegment,
+        visitor: &mut impl Visitor,
+    ) -> Walked {
         let floor = content.and_then(|content| Some((content.floor?, content.next?)));
         let snapshots = content.map(|content| &content.snapshots[..]).unwrap_or_default();
         let mut teller = Teller {
@@ -50,7 +55,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
                 && before > last
             {
                 teller.repairs.push(Repair::MissingSegments { first: SegmentNo(last.0 + 1), last: before });
-                self.visitor.gap();
+                visitor.gap();
             }
             expected = Some(no);
             // The floor is the first batch that was not flushed when the checkpoint began. Snapshots may not know the
@@ -70,7 +75,6 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             let successor = self.segments.range(SegmentNo(no.0 + 1)..).next();
             let precedes_missing = successor.and_then(|(_, found)| found.head.previous).is_some_and(|(of, _)| of > no);
             let mut sealed = false;
-            let visitor = &mut *self.visitor;
             scan(self.files, found.slot, &plan, |step| match step {
                 Step::Batch(batch) => {
                     self.batches += 1;

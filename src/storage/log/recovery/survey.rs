@@ -5,15 +5,13 @@
 
 use super::find_end::LastSegment;
 use super::scan::{Depth, Plan, Proven, ScanEnd, Step};
-use super::{Effect, Files, Opening, Refusal, Repair, SegmentFile, Visitor, scan};
+use super::{Files, Opening, Refusal, Repair, SegmentFile, scan};
 use crate::storage::log::checkpoint::CheckpointEnd;
 use crate::storage::log::format::batch::{BATCH_BYTES_MAX, Expect, Next, parse_index};
 use crate::storage::log::format::field::{u32_at, u64_at};
 use crate::storage::log::format::flaw::Flaw;
-use crate::storage::log::format::run::PlacedRun;
 use crate::storage::log::format::segment::{SegmentHead, StoreId};
-use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Slot, StreamId};
-use crate::storage::log::message::Message;
+use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Slot};
 
 /// A segment that a survey has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,15 +28,6 @@ pub struct FoundSegment {
     pub(crate) end: u32,
     /// Whether `end` is known: it is the last one, or the one behind it is there.
     pub(crate) end_is_known: bool,
-}
-
-/// Where a log ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LogEnd {
-    /// The byte behind the last batch.
-    pub(crate) position: Position,
-    /// The batch that would be next.
-    pub(crate) next: Next,
 }
 
 /// A checkpoint as the log names it.
@@ -65,72 +54,39 @@ pub struct HiddenEnd {
 }
 
 /// The files of a log. See the module.
-pub struct Survey<'s, 'f, F> {
-    opening: &'s mut Opening<'f, F, Nobody>,
+pub struct Survey<'a, F> {
+    opening: Opening<'a, F>,
     end: Option<LastSegment>,
 }
 
-/// Nothing is told to anybody.
-struct Nobody;
-
-impl Visitor for Nobody {
-    fn snapshot(&mut self, _: StreamId, _: Vec<u8>) -> Result<(), &'static str> {
-        Ok(())
-    }
-
-    fn reset(&mut self) {}
-
-    fn messages<'a>(
-        &mut self,
-        _: &PlacedRun,
-        _: Effect,
-        _: &mut dyn Iterator<Item = Result<(Message<'a>, u32), Flaw>>,
-    ) {
-    }
-
-    fn piece(&mut self, _: &PlacedRun) {}
-
-    fn control(&mut self, _: &PlacedRun, _: Effect, _: &[u8]) {}
-
-    fn damaged(&mut self, _: &PlacedRun, _: Effect, _: Flaw) {}
-}
-
-/// Finds the files of the log `log` of a store, and where it ends, and lets `look` see them.
+/// Finds the files of the log `log` of a store, and where it ends.
 ///
 /// # Errors
 /// A [`Refusal`] when nothing sensible can be said about its content.
-pub fn survey<F: Files, R>(
-    files: &mut F,
-    log: LogId,
-    store: StoreId,
-    look: impl FnOnce(&mut Survey<'_, '_, F>) -> R,
-) -> Result<R, Refusal> {
-    let mut nobody = Nobody;
-    let mut opening = Opening::new(files, &mut nobody, log, store);
+pub fn survey<F: Files>(files: &mut F, log: LogId, store: StoreId) -> Result<Survey<'_, F>, Refusal> {
+    let mut opening = Opening::new(files, log, store);
     opening.list()?;
     let end = opening.find_end()?;
-    Ok(look(&mut Survey { opening: &mut opening, end }))
+    Ok(Survey { opening, end })
 }
 
-impl<F: Files> Survey<'_, '_, F> {
-    /// Where the log ends; `None` if there is nothing in it.
+impl<F: Files> Survey<'_, F> {
+    /// The byte behind the last batch; `None` if there is nothing in the log.
     #[must_use]
-    pub(crate) fn end(&self) -> Option<LogEnd> {
-        let end = self.end.as_ref()?;
-        Some(LogEnd { position: Position::new(end.segment, end.offset), next: end.next })
+    pub(crate) fn end(&self) -> Option<Position> {
+        self.end.as_ref().map(|end| Position::new(end.segment, end.offset))
     }
 
     /// Its segments in the order of their use.
     #[must_use]
     pub fn segments(&self) -> Vec<FoundSegment> {
-        let opening = &*self.opening;
         let describe = |(no, found): (&SegmentNo, &SegmentFile)| {
             let plan = self.plan(*no, found, Depth::Indexes);
             let end_is_known = self.end_in(*no).is_some() || matches!(plan.proven, Proven::All(_));
             let &SegmentFile { slot, file_bytes, head, flaw } = found;
             FoundSegment { slot, file_bytes, head, flaw, end: plan.end, end_is_known }
         };
-        opening.segments.iter().map(describe).collect()
+        self.opening.segments.iter().map(describe).collect()
     }
 
     /// Files without batches, and their bytes.
@@ -178,7 +134,7 @@ impl<F: Files> Survey<'_, '_, F> {
     pub(crate) fn hidden_end(&mut self, slot: Slot) -> Option<HiddenEnd> {
         // A log that seems to be empty has no batch before its first one.
         let nothing = Next { batch: BatchNo(1), chain: 0, epoch: 0 };
-        let next = self.end().map_or(nothing, |end| end.next);
+        let next = self.end.as_ref().map_or(nothing, |end| end.next);
         let (log, store_tag) = (self.opening.log, self.opening.store.tag());
         let mut first = None;
         let mut offset = 0;

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use super::scan::{Plan, Proven, ScanEnd, Step};
-use super::{Files, Opening, SegmentFile, Visitor, scan};
+use super::{Files, Opening, SegmentFile, scan};
 use crate::storage::log::format::batch::{
     BATCH_BYTES_MAX, Expect, Next, bears_tag, claimed, claims_place, parse_index,
 };
@@ -43,7 +43,7 @@ impl Suspects {
     }
 }
 
-impl<F: Files, V: Visitor> Opening<'_, F, V> {
+impl<F: Files> Opening<'_, F> {
     /// Looks at the flawed batch at the `end` of a segment. `follows_opening` says that the batch before it is of the first
     /// commit after an opening, and that nothing proves that commit.
     pub(super) fn examine_torn_batch(&mut self, found: &SegmentFile, end: &ScanEnd, follows_opening: bool) {
