@@ -60,8 +60,8 @@ impl<F: Files> Opening<'_, F> {
     /// The checkpoint that was the latest when the one at `position` was written.
     pub(super) fn checkpoint_before(&mut self, position: Position) -> Option<Position> {
         // The batch at `position` may be damaged, and the first of its segment.
-        for (no, found) in self.segments.range(..=position.segment()).rev() {
-            let plan = self.plan(*no, found, found.head.first, BLOCK_BYTES as u32, Depth::Indexes);
+        for (_, found) in self.segments.range(..=position.segment()).rev() {
+            let plan = self.plan(found, Depth::Indexes);
             let mut last = None;
             scan(self.files, found.slot, &plan, |step| {
                 if let Step::Batch(batch) = step

@@ -262,23 +262,14 @@ impl<'a, F: Files> Opening<'a, F> {
         }
     }
 
-    fn plan(&self, segment: SegmentNo, found: &SegmentFile, next: Next, from: u32, depth: Depth) -> Plan {
-        let successor = self.segments.range(SegmentNo(segment.0 + 1)..).next().map(|(_, found)| found.head);
-        let end = successor.and_then(|head| head.previous).filter(|(previous, _)| *previous == segment);
-        let proven = match (successor, end) {
-            (Some(head), Some(_)) => Proven::All(BatchNo(head.first.batch.0 - 1)),
-            (Some(head), None) => Proven::AtLeast(BatchNo(head.first.batch.0 - 1)),
-            (None, _) => Proven::AtLeast(BatchNo(next.batch.0.saturating_sub(1))),
-        };
-        Plan {
-            log: self.log,
-            store_tag: self.store.tag(),
-            segment,
-            from,
-            next,
-            end: end.map_or(found.file_bytes, |(_, offset)| offset),
-            proven,
-            depth,
+    /// A scan of a whole segment, which ends and is proven as the next one tells.
+    fn plan(&self, found: &SegmentFile, depth: Depth) -> Plan {
+        let alone = Plan { depth, ..self.plan_alone(found) };
+        let Some((_, successor)) = self.segments.range(SegmentNo(alone.segment.0 + 1)..).next() else { return alone };
+        let last = BatchNo(successor.head.first.batch.0 - 1);
+        match successor.head.previous {
+            Some((previous, end)) if previous == alone.segment => Plan { end, proven: Proven::All(last), ..alone },
+            _ => Plan { proven: Proven::AtLeast(last), ..alone },
         }
     }
 
@@ -317,7 +308,7 @@ impl<'a, F: Files> Opening<'a, F> {
             let found = self.segments[&no];
             let last = end.filter(|end| end.segment == no);
             let bytes = u32::try_from(found.head.bytes).unwrap_or(u32::MAX).min(found.file_bytes);
-            let plan = self.plan(no, &found, found.head.first, BLOCK_BYTES as u32, Depth::Indexes);
+            let plan = self.plan(&found, Depth::Indexes);
             // The walk tells what it misses.
             let is_told = |repair: &Repair| matches!(repair, Repair::LostBatches { slot, .. } if *slot == found.slot);
             if last.is_none() && !self.repairs.iter().any(is_told) {
@@ -351,16 +342,6 @@ impl<'a, F: Files> Opening<'a, F> {
 /// Scans a segment; what cannot be read is passed over.
 ///
 /// Returns where it ends and the last batch that is known to have been flushed.
-fn scan(files: &mut impl Files, slot: Slot, plan: &Plan, mut each: impl FnMut(Step<'_>)) -> (ScanEnd, BatchNo) {
-    let mut scan = Scan::new(plan);
-    loop {
-        match scan.step() {
-            Step::Read { offset, bytes } => match files.read(slot, offset, bytes as usize) {
-                Ok(bytes) => scan.supply(Bytes::from_owner(bytes)),
-                Err(_) => scan.unreadable(),
-            },
-            Step::End(end) => return (end, scan.proven()),
-            found => each(found),
-        }
-    }
+fn scan(files: &mut impl Files, slot: Slot, plan: &Plan, each: impl FnMut(Step<'_>)) -> (ScanEnd, BatchNo) {
+    Scan::new(plan).run(|offset, bytes| files.read(slot, offset, bytes as usize).ok().map(Bytes::from_owner), each)
 }

@@ -13,7 +13,7 @@ use crate::storage::log::format::flaw::Flaw;
 use crate::storage::log::format::fragment::Assembler;
 use crate::storage::log::format::record::{control_records, records};
 use crate::storage::log::format::run::{Kind, PlacedRun, RunEntry, Transaction};
-use crate::storage::log::ids::{BLOCK_BYTES, Position, SegmentNo, Slot, StreamId};
+use crate::storage::log::ids::{Position, SegmentNo, Slot, StreamId};
 
 /// What a walk has counted.
 #[derive(Default)]
@@ -58,17 +58,16 @@ impl<F: Files> Opening<'_, F> {
                 visitor.gap();
             }
             expected = Some(no);
+            let mut plan = self.plan(&found, Depth::Replay);
             // The floor is the first batch that was not flushed when the checkpoint began. Snapshots may not know the
             // entries of such batches, so replay begins there and not at the end of the checkpoint.
-            let (from, next) = match floor {
-                Some((floor, next)) if floor.segment() == no => (floor.offset(), next),
-                _ => (BLOCK_BYTES as u32, found.head.first),
-            };
-            let mut plan = self.plan(no, &found, next, from, Depth::Replay);
+            if let Some((floor, next)) = floor.filter(|(floor, _)| floor.segment() == no) {
+                (plan.from, plan.next) = (floor.offset(), next);
+            }
             if no == end.segment {
                 end.bound(&mut plan);
             }
-            if from >= plan.end {
+            if plan.from >= plan.end {
                 continue;
             }
             teller.slot = found.slot;
@@ -87,12 +86,8 @@ impl<F: Files> Opening<'_, F> {
                 Step::Damaged(damage) if sealed && precedes_missing && damage.end >= plan.end => {}
                 Step::Damaged(Damage { offset, end, batches, .. }) => {
                     visitor.gap();
-                    teller.repairs.push(Repair::LostBatches {
-                        slot: found.slot,
-                        offset,
-                        end,
-                        batches: (*batches.start(), *batches.end()),
-                    });
+                    let batches = batches.into_inner();
+                    teller.repairs.push(Repair::LostBatches { slot: found.slot, offset, end, batches });
                 }
                 Step::Read { .. } | Step::End(_) => {}
             });

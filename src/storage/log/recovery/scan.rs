@@ -173,7 +173,7 @@ struct ReadRange {
 /// What is where the scan stands.
 enum Located {
     Missing(ReadRange),
-    InOrder(Summary),
+    Batch(Summary),
     /// The batch behind a flaw.
     Behind(FlawSearch, Summary),
     Flawed(Flaw),
@@ -253,28 +253,20 @@ impl Scan {
         }
     }
 
-    /// The last batch that is known to have been flushed, as far as the scan has come.
-    #[must_use]
-    pub(crate) fn proven(&self) -> BatchNo {
-        self.proven
-    }
-
-    /// Scans a whole segment with a function that reads. `each` is told of batches and damage in order.
-    ///
-    /// # Errors
-    /// That of `read`, which ends the scan.
-    pub fn run<E>(
+    /// Scans a whole segment with a function that reads. `each` is told of batches and damage in order. Also returns the
+    /// last batch that is known to have been flushed.
+    pub(crate) fn run(
         mut self,
-        mut read: impl FnMut(u32, u32) -> Result<Bytes, E>,
+        mut read: impl FnMut(u32, u32) -> Option<Bytes>,
         mut each: impl FnMut(Step<'_>),
-    ) -> Result<ScanEnd, E> {
+    ) -> (ScanEnd, BatchNo) {
         loop {
             match self.step() {
-                Step::Read { offset, bytes } => {
-                    let bytes = read(offset, bytes)?;
-                    self.supply(bytes);
-                }
-                Step::End(end) => return Ok(end),
+                Step::Read { offset, bytes } => match read(offset, bytes) {
+                    Some(bytes) => self.supply(bytes),
+                    None => self.unreadable(),
+                },
+                Step::End(end) => return (end, self.proven),
                 found => each(found),
             }
         }
@@ -282,18 +274,13 @@ impl Scan {
 
     fn advance(&mut self) -> OwnedStep {
         loop {
-            match self.phase {
-                Phase::Survey => {
-                    if let Some(request) = self.survey() {
-                        return OwnedStep::Read(request);
-                    }
-                }
-                Phase::Walk => {
-                    if let Some(told) = self.walk() {
-                        return told;
-                    }
-                }
-                Phase::Ended(end) => return OwnedStep::End(end),
+            let told = match self.phase {
+                Phase::Survey => self.survey().map(OwnedStep::Read),
+                Phase::Walk => self.walk(),
+                Phase::Ended(end) => Some(OwnedStep::End(end)),
+            };
+            if let Some(told) = told {
+                return told;
             }
         }
     }
@@ -302,7 +289,7 @@ impl Scan {
     fn survey(&mut self) -> Option<ReadRange> {
         match self.locate() {
             Located::Missing(request) => return Some(request),
-            Located::InOrder(summary) | Located::Behind(_, summary) => {
+            Located::Batch(summary) | Located::Behind(_, summary) => {
                 self.proven = self.proven.max(summary.head.flushed_upto);
                 self.skip_contents(&summary);
                 self.pass(&summary);
@@ -320,7 +307,7 @@ impl Scan {
     fn walk(&mut self) -> Option<OwnedStep> {
         match self.locate() {
             Located::Missing(request) => return Some(OwnedStep::Read(request)),
-            Located::InOrder(summary) => {
+            Located::Batch(summary) => {
                 let proven = summary.head.batch <= self.proven;
                 if !proven || self.wants_contents(&summary) {
                     match self.whole(&summary) {
@@ -413,12 +400,8 @@ impl Scan {
     /// Finds the batch that is next: where the scan stands or, behind a flaw, at the first block that bears one.
     fn locate(&mut self) -> Located {
         let Some(mut search) = self.search else {
-            return match self.batch_at(self.at, Some(self.next)) {
-                _ if self.plan.end.saturating_sub(self.at) < BLOCK => Located::Nothing(None),
-                Ok(summary) => Located::InOrder(summary),
-                Err(Absent::Unread(request)) => Located::Missing(request),
-                Err(Absent::Flawed(flaw)) => Located::Flawed(flaw),
-            };
+            let is_at_end = self.plan.end.saturating_sub(self.at) < BLOCK;
+            return if is_at_end { Located::Nothing(None) } else { self.batch_at(self.at, Some(self.next)) };
         };
         loop {
             let at = search.at.saturating_add(BLOCK);
@@ -426,12 +409,12 @@ impl Scan {
                 return Located::Nothing(Some(search));
             }
             let found = self.batch_at(at, None);
-            if let Err(Absent::Unread(request)) = found {
+            if let Located::Missing(request) = found {
                 self.search = Some(search);
                 return Located::Missing(request);
             }
             search.at = at;
-            if let Ok(summary) = found
+            if let Located::Batch(summary) = found
                 && self.may_follow(at, &summary)
             {
                 return Located::Behind(search, summary);
@@ -445,19 +428,19 @@ impl Scan {
         missing > 0 && missing <= u64::from((at - self.at) / BLOCK) && found.head.epoch >= self.next.epoch
     }
 
-    fn batch_at(&self, at: u32, next: Option<Next>) -> Result<Summary, Absent> {
+    fn batch_at(&self, at: u32, next: Option<Next>) -> Located {
         let there = self.window_from(at);
         let rest = self.plan.end.saturating_sub(at);
         let flaw = match parse_index(there, &self.expect(at, next)) {
-            Ok(batch) if batch.bytes() <= rest => return Ok(batch.summary()),
+            Ok(batch) if batch.bytes() <= rest => return Located::Batch(batch.summary()),
             Ok(batch) => Flaw::new(at, Defect::Short { needed: batch.bytes(), there: rest }),
             Err(flaw) => flaw,
         };
         match flaw.defect {
             Defect::Short { needed, .. } if needed <= rest && there.len() < needed as usize => {
-                Err(self.request(at, needed).map_or(Absent::Flawed(Flaw::new(at, Defect::Unreadable)), Absent::Unread))
+                self.request(at, needed).map_or(Located::Flawed(Flaw::new(at, Defect::Unreadable)), Located::Missing)
             }
-            _ => Err(Absent::Flawed(flaw)),
+            _ => Located::Flawed(flaw),
         }
     }
 
@@ -492,11 +475,6 @@ impl Scan {
         let start = at.checked_sub(self.window_at).map_or(end, |start| (start as usize).min(end));
         &self.window[start..end]
     }
-}
-
-enum Absent {
-    Unread(ReadRange),
-    Flawed(Flaw),
 }
 
 /// The first run whose content did not reach the disk.

@@ -423,10 +423,10 @@ proptest! {
             let file = Bytes::copy_from_slice(bytes);
             let read = |offset: u32, bytes: u32| {
                 let end = (offset as usize + bytes as usize).min(file.len());
-                Ok::<_, ()>(file.slice((offset as usize).min(end)..end))
+                Some(file.slice((offset as usize).min(end)..end))
             };
             let mut wrong = None;
-            let end = Scan::new(&plan).run(read, |step| match step {
+            let (end, _) = Scan::new(&plan).run(read, |step| match step {
                 Step::Batch(batch) => {
                     let index = (batch.head().batch.0 - FIRST) as usize;
                     let (at, length) = segment.batches[index];
@@ -447,7 +447,7 @@ proptest! {
                 other => wrong = Some(format!("{other:?}")),
             });
             prop_assert_eq!(wrong, None);
-            prop_assert_eq!(end.expect("reading never fails").next.batch.0, next);
+            prop_assert_eq!(end.next.batch.0, next);
             // The heads that survived prove these to have been flushed.
             let survivors = segment.batches.iter().enumerate().filter(|(_, (at, length))| {
                 let range = *at as usize..*at as usize + 256;

@@ -169,7 +169,7 @@ impl<F: Files> Survey<'_, F> {
     }
 
     fn plan(&self, segment: SegmentNo, found: &SegmentFile, depth: Depth) -> Plan {
-        let mut plan = self.opening.plan(segment, found, found.head.first, BLOCK_BYTES as u32, depth);
+        let mut plan = self.opening.plan(found, depth);
         if let Some(end) = self.end_in(segment) {
             end.bound(&mut plan);
         }
