@@ -76,11 +76,11 @@ impl Commit {
 
 /// Where the log ends.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Tail {
-    pub(super) segment: SegmentNo,
-    pub(super) end: u32,
+pub(in crate::storage::log) struct Tail {
+    pub(in crate::storage::log) segment: SegmentNo,
+    pub(in crate::storage::log) end: u32,
     /// Number, checksum chain and epoch of the batch that follows.
-    pub(super) next: Next,
+    pub(in crate::storage::log) next: Next,
 }
 
 /// What a commit has written; see [`Event::Flushed`].
@@ -118,7 +118,7 @@ pub(in crate::storage::log) struct Commits {
 }
 
 impl Commits {
-    pub(super) fn new(tail: Tail, between_segments: bool, footer: Footer) -> Self {
+    pub(in crate::storage::log) fn new(tail: Tail, between_segments: bool, footer: Footer) -> Self {
         Self {
             commit: None,
             tail,

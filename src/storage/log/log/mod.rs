@@ -49,7 +49,8 @@ pub use self::append::RecordBytes;
 pub(crate) use self::append::{Control, Entry, Moved};
 use self::batches::{Batches, ClosedBatch};
 pub(crate) use self::commit::FILLING_BYTES_MIN;
-use self::commit::{Commits, Flushed, Tail};
+use self::commit::Flushed;
+pub(super) use self::commit::{Commits, Tail};
 use self::encode::{Body, Encoder};
 use self::erase::Erasures;
 use self::files::{FilePreparer, NoteWriter};
@@ -160,7 +161,7 @@ pub struct Log {
     /// What [`Log::space_changed`] has last seen.
     refusing: bool,
     pub(super) request_ids: RequestIds,
-    next_stream_id: u64,
+    pub(super) next_stream_id: u64,
 }
 
 /// A segment of an open log, as [`Log::segments`] tells it.
@@ -178,73 +179,40 @@ pub struct OpenSegment {
     pub live: u64,
 }
 
-/// What a log is made from: nothing, or what recovery has found.
-#[derive(Debug)]
-pub(super) struct RecoveredLog {
-    pub(super) segments: Segments,
-    /// Where it ends.
-    pub(super) segment: SegmentNo,
-    pub(super) end: u32,
-    /// There is no segment to go on in.
-    pub(super) between_segments: bool,
-    pub(super) next: Next,
-    pub(super) footer: Footer,
-    pub(super) checkpoints: Checkpoints,
-    pub(super) next_stream_id: u64,
-    /// The segment that the note names.
-    pub(super) noted: SegmentNo,
-}
-
-impl RecoveredLog {
-    /// Of a log in which nothing was ever written.
-    pub(super) fn empty(segments: Segments) -> Self {
-        Self {
-            segments,
-            segment: SegmentNo(0),
-            end: 0,
-            between_segments: true,
-            next: Next { batch: BatchNo(1), chain: 0, epoch: 1 },
-            footer: Footer::default(),
-            checkpoints: Checkpoints::default(),
-            next_stream_id: 1,
-            noted: SegmentNo(0),
-        }
-    }
-}
-
 impl Log {
     /// An empty log.
     #[must_use]
     pub(crate) fn create(id: LogId, store: StoreId, options: Options) -> Self {
-        Self::begin(id, store, options, RecoveredLog::empty(Segments::new(options.sizes, options.bytes_max)))
+        Self::begin(id, store, options, Segments::new(options.sizes, options.bytes_max), SegmentNo(0))
     }
 
-    pub(super) fn begin(id: LogId, store: StoreId, options: Options, mut from: RecoveredLog) -> Self {
-        if from.segments.in_use.is_empty() {
-            from.segments.shrink();
+    /// A log with these files, in which nothing was written yet. The note on disk names the segment `noted`.
+    pub(super) fn begin(id: LogId, store: StoreId, options: Options, mut segments: Segments, noted: SegmentNo) -> Self {
+        if segments.in_use.is_empty() {
+            segments.shrink();
         }
-        let tail = Tail { segment: from.segment, end: from.end, next: from.next };
-        let room = usize::try_from(from.segments.room()).unwrap_or(usize::MAX);
+        let tail = Tail { segment: SegmentNo(0), end: 0, next: Next { batch: BatchNo(1), chain: 0, epoch: 1 } };
+        let room = usize::try_from(segments.room()).unwrap_or(usize::MAX);
         Self {
             id,
             store,
             options,
             batches: Batches::new(),
             encoder: Encoder::new(id, store),
-            commits: Commits::new(tail, from.between_segments, from.footer),
+            commits: Commits::new(tail, true, Footer::default()),
             statistics: WriteStatistics::default(),
-            segments: from.segments,
+            segments,
             retired: RetiredSegments::default(),
-            checkpoints: from.checkpoints,
+            checkpoints: Checkpoints::default(),
             usage: Usage::default(),
             idleness: Idleness::default(),
             erasures: Erasures::default(),
-            note: NoteWriter::new(from.noted),
+            note: NoteWriter::new(noted),
             preparer: FilePreparer::default(),
             claim: Claim::new(room),
             refusing: false,
             request_ids: RequestIds::default(),
-            next_stream_id: from.next_stream_id,
+            next_stream_id: 1,
         }
     }
 

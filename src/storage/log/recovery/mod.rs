@@ -42,7 +42,7 @@ use super::format::note::Note;
 use super::format::run::PlacedRun;
 use super::format::segment::{SegmentHead, StoreId};
 use super::ids::{BLOCK_BYTES, BatchNo, LogId, SegmentNo, Slot, StreamId, Time};
-use super::log::{Log, Options, RecoveredLog};
+use super::log::{Commits, Log, Options, Tail};
 use super::message::Message;
 use super::request::DiskFault;
 use super::segments::{Segment, Segments, Spare};
@@ -198,8 +198,7 @@ pub(crate) fn recover<F: Files, V: Visitor>(
     let mut table = Segments::new(options.sizes, options.bytes_max);
     let Some(end) = opening.find_end()? else {
         opening.fill(&mut table, None);
-        let found = RecoveredLog { noted: opening.noted(), ..RecoveredLog::empty(table) };
-        let log = Log::begin(id, store, options, found);
+        let log = Log::begin(id, store, options, table, opening.noted());
         let Opening { repairs, suspects, .. } = opening;
         return Ok(Recovered { log, repairs, suspects, empty, batches: 0, written_at: None });
     };
@@ -229,18 +228,11 @@ pub(crate) fn recover<F: Files, V: Visitor>(
         segment.dead = segment.records;
     }
     end.assert_sound();
-    let found = RecoveredLog {
-        segments: table,
-        segment: end.segment,
-        between_segments: end.sealed,
-        end: end.offset,
-        next: Next { epoch: end.next.epoch + 1, ..end.next },
-        footer: end.footer,
-        checkpoints: Checkpoints::recovered(checkpoints, walked.bytes),
-        next_stream_id,
-        noted: opening.noted(),
-    };
-    let log = Log::begin(id, store, options, found);
+    let mut log = Log::begin(id, store, options, table, opening.noted());
+    let tail = Tail { segment: end.segment, end: end.offset, next: Next { epoch: end.next.epoch + 1, ..end.next } };
+    log.commits = Commits::new(tail, end.sealed, end.footer);
+    log.checkpoints = Checkpoints::recovered(checkpoints, walked.bytes);
+    log.next_stream_id = next_stream_id;
     let Opening { repairs, suspects, batches, written_at, .. } = opening;
     Ok(Recovered { log, repairs, suspects, empty, batches, written_at })
 }
