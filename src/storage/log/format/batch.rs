@@ -135,17 +135,7 @@ pub fn parse_index<'a>(bytes: &'a [u8], expect: &Expect) -> Result<Batch<'a>, Fl
     let index_end = index_end as u32;
     let stored = u32_at(bytes, CHECKSUM.start);
     let computed = head_crc(&bytes[..index_end as usize]);
-    if computed != stored {
-        return Err(flaw(Defect::HeadChecksum { computed, stored }));
-    }
-    let version = u16_at(bytes, 4);
-    if version != FORMAT_VERSION {
-        return Err(flaw(Defect::Version(version)));
-    }
-    let flags = u16_at(bytes, 6);
-    if flags & MUST_KNOW != 0 {
-        return Err(flaw(Defect::Flags(flags & MUST_KNOW)));
-    }
+    check_header(computed, stored, u16_at(bytes, 4), u16_at(bytes, 6)).map_err(flaw)?;
     check_place(bytes, expect)?;
     let head = Head {
         log: expect.log,
@@ -221,6 +211,17 @@ pub(crate) fn bears_tag(block: &[u8], store_tag: u64) -> bool {
 /// The checksum that the head of a batch claims to have.
 pub(crate) fn head_crc_of(block: &[u8]) -> Option<u32> {
     (block.len() >= BATCH_HEAD_BYTES && block.starts_with(&MAGIC)).then(|| u32_at(block, CHECKSUM.start))
+}
+
+/// What all headers have to pass. The checksum comes first, so that damage is not taken for a later version.
+pub(super) fn check_header(computed: u32, stored: u32, version: u16, flags: u16) -> Result<(), Defect> {
+    if computed != stored {
+        return Err(Defect::HeadChecksum { computed, stored });
+    }
+    if version != FORMAT_VERSION {
+        return Err(Defect::Version(version));
+    }
+    if flags & MUST_KNOW != 0 { Err(Defect::Flags(flags & MUST_KNOW)) } else { Ok(()) }
 }
 
 fn check_place(bytes: &[u8], expect: &Expect) -> Result<(), Flaw> {

@@ -5,15 +5,13 @@
 //! been flushed, never before, and nothing waits for it. So it may lag behind, after a crash or on a full disk, and
 //! then says less than it could; but what it names was there, whatever a crash has cut off since.
 
-use super::batch::FORMAT_VERSION;
+use super::batch::{FORMAT_VERSION, check_header};
 use super::field::{get, put, u16_at, u32_at};
 use super::flaw::{Defect, Flaw};
 use super::segment::StoreId;
 use crate::storage::log::ids::{LogId, SegmentNo, Slot};
 
 const MAGIC: [u8; 8] = *b"LEATNOTE";
-/// Bits of `flags` that a reader must know. This version has none.
-const MUST_KNOW: u16 = 0x00ff;
 const CHECKSUM_AT: usize = 40;
 /// Bytes of a note.
 const BYTES: usize = CHECKSUM_AT + 4;
@@ -62,17 +60,7 @@ impl Note {
             return flaw(Defect::Magic(get(bytes, 0)));
         }
         let (computed, stored) = (crc32fast::hash(&bytes[..CHECKSUM_AT]), u32_at(bytes, CHECKSUM_AT));
-        if computed != stored {
-            return flaw(Defect::HeadChecksum { computed, stored });
-        }
-        let version = u16_at(bytes, 8);
-        if version != FORMAT_VERSION {
-            return flaw(Defect::Version(version));
-        }
-        let flags = u16_at(bytes, 10);
-        if flags & MUST_KNOW != 0 {
-            return flaw(Defect::Flags(flags & MUST_KNOW));
-        }
+        check_header(computed, stored, u16_at(bytes, 8), u16_at(bytes, 10)).map_err(|defect| Flaw::new(0, defect))?;
         let segment = SegmentNo(u32_at(bytes, 32));
         if segment.0 == 0 {
             return flaw(Defect::Field("number of a segment"));

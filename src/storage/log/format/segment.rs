@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::batch::{FORMAT_VERSION, Next};
+use super::batch::{FORMAT_VERSION, Next, check_header};
 use super::field::{get, i64_at, put, u16_at, u32_at, u64_at};
 use super::flaw::{Defect, Flaw};
 use super::run::{Kind, PlacedRun};
@@ -11,8 +11,6 @@ use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, LogId, SegmentNo, StreamId, Time};
 
 const MAGIC: [u8; 8] = *b"LEATSEG1";
-/// Bits of `flags` that a reader must know. This version has none.
-const MUST_KNOW: u16 = 0x00ff;
 const CHECKSUM_AT: usize = BLOCK_BYTES - 4;
 
 /// The random name of a store.
@@ -88,17 +86,7 @@ impl SegmentHead {
             return flaw(Defect::Magic(get(block, 0)));
         }
         let (computed, stored) = (crc32fast::hash(&block[..CHECKSUM_AT]), u32_at(block, CHECKSUM_AT));
-        if computed != stored {
-            return flaw(Defect::HeadChecksum { computed, stored });
-        }
-        let version = u16_at(block, 8);
-        if version != FORMAT_VERSION {
-            return flaw(Defect::Version(version));
-        }
-        let flags = u16_at(block, 10);
-        if flags & MUST_KNOW != 0 {
-            return flaw(Defect::Flags(flags & MUST_KNOW));
-        }
+        check_header(computed, stored, u16_at(block, 8), u16_at(block, 10)).map_err(|defect| Flaw::new(0, defect))?;
         let (segment, previous) = (SegmentNo(u32_at(block, 32)), SegmentNo(u32_at(block, 56)));
         let bytes = u64_at(block, 40);
         if !bytes.is_multiple_of(BLOCK_BYTES as u64) || bytes < 2 * BLOCK_BYTES as u64 || bytes > u64::from(u32::MAX) {
