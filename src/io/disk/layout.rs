@@ -71,7 +71,7 @@ pub(crate) fn log_named(name: &str) -> Option<LogId> {
 
 /// The name of a slot's file.
 pub(crate) fn file_of(slot: Slot) -> String {
-    format!("{:08}.segment", slot.0)
+    slot.to_string()
 }
 
 /// The name of the index file beside that.

@@ -175,69 +175,46 @@ impl Repair {
                 | Self::EndUnknown { .. }
         )
     }
-}
 
-impl fmt::Display for Repair {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.describe(|stream| format!("stream {}", stream.get())))
-    }
-}
-
-impl Repair {
     /// The text for operators. `name` says what they call a stream, such as `stream '$G > ORDERS'`.
     pub(crate) fn describe(&self, name: impl Fn(StreamId) -> String) -> String {
-        let file = |slot: &Slot| format!("{:08}.segment", slot.0);
         match self {
-            Self::TornTail { slot, offset } => format!("{}: cut at {offset}, after the last flush", file(slot)),
-            Self::LostBatches { slot, offset, end, batches } => {
-                format!(
-                    "{}: bytes {offset} to {end} are damaged, batches {} to {} are lost",
-                    file(slot),
-                    batches.0.0,
-                    batches.1.0
-                )
+            Self::TornTail { slot, offset } => format!("{slot}: cut at {offset}, after the last flush"),
+            Self::LostBatches { slot, offset, end, batches: (BatchNo(first), BatchNo(last)) } => {
+                format!("{slot}: bytes {offset} to {end} are damaged, batches {first} to {last} are lost")
             }
             Self::DamagedRun { slot, run, flaw } => format!(
-                "{}: {:?} of {} are damaged, sequence numbers {} to {}: {flaw}",
-                file(slot),
+                "{slot}: {:?} of {} are damaged, sequence numbers {} to {}: {flaw}",
                 run.kind,
                 name(run.stream),
                 run.first_seq,
                 run.last_seq
             ),
-            Self::DamagedHead { slot, segment, flaw } => {
-                format!("{}: the head of segment {} is damaged: {flaw}", file(slot), segment.0)
+            Self::DamagedHead { slot, segment: SegmentNo(segment), flaw } => {
+                format!("{slot}: the head of segment {segment} is damaged: {flaw}")
             }
             Self::DamagedCheckpoint { at, slot: Some(slot), reason } => {
-                format!("{} at {}: a checkpoint cannot be used: {reason}", file(slot), at.offset())
+                format!("{slot} at {}: a checkpoint cannot be used: {reason}", at.offset())
             }
             Self::DamagedCheckpoint { at, slot: None, reason } => {
                 format!("{}: a checkpoint cannot be used: {reason}", Fileless(at.segment()))
             }
             Self::NoCheckpoint => "no checkpoint can be used, removed messages may be there again".to_owned(),
             Self::ShortFile { slot, bytes, end } => {
-                format!("{}: cut at byte {bytes}, everything from there to byte {end} is lost", file(slot))
+                format!("{slot}: cut at byte {bytes}, everything from there to byte {end} is lost")
             }
-            Self::MissingSegments { first, last } => format!(
-                "segments {} to {} are missing (these are numbers of segments, not names of files)",
-                first.0, last.0
+            Self::MissingSegments { first: SegmentNo(first), last: SegmentNo(last) } => {
+                format!("segments {first} to {last} are missing (these are numbers of segments, not names of files)")
+            }
+            Self::EmptyFile { slot } => format!("{slot}: empty, a missing segment may have been in it"),
+            Self::NewestMissing { slot, segment: SegmentNo(segment), last: BatchNo(0) } => format!(
+                "{slot}: segment {segment}, the newest, is missing, and so are all others: everything in this log is lost"
             ),
-            Self::EmptyFile { slot } => format!("{}: empty, a missing segment may have been in it", file(slot)),
-            Self::NewestMissing { slot, segment, last: BatchNo(0) } => format!(
-                "{}: segment {}, the newest, is missing, and so are all others: everything in this log is lost",
-                file(slot),
-                segment.0
-            ),
-            Self::NewestMissing { slot, segment, last } => format!(
-                "{}: segment {}, the newest, is missing: everything after batch {} is lost",
-                file(slot),
-                segment.0,
-                last.0
-            ),
-            Self::NewestShort { slot, bytes, expected, last } => format!(
-                "{}: the newest segment is cut at byte {bytes} of {expected}: everything after batch {} is lost",
-                file(slot),
-                last.0
+            Self::NewestMissing { slot, segment: SegmentNo(segment), last: BatchNo(last) } => {
+                format!("{slot}: segment {segment}, the newest, is missing: everything after batch {last} is lost")
+            }
+            Self::NewestShort { slot, bytes, expected, last: BatchNo(last) } => format!(
+                "{slot}: the newest segment is cut at byte {bytes} of {expected}: everything after batch {last} is lost"
             ),
             Self::EndUnknown { stream, last_seq } => format!(
                 "{}: any messages after sequence {last_seq} are lost; new messages get those numbers again",
@@ -251,10 +228,8 @@ impl Repair {
                 "{}: its latest configuration may be lost; its limits are not enforced until it is updated",
                 name(*stream)
             ),
-            Self::LateSegment { slot, segment } => format!(
-                "{}: segment {} was lost and is there again, after the log has gone on without it; it is left alone",
-                file(slot),
-                segment.0
+            Self::LateSegment { slot, segment: SegmentNo(segment) } => format!(
+                "{slot}: segment {segment} was lost and is there again, after the log has gone on without it; it is left alone"
             ),
             Self::DamagedNote { flaw } => {
                 format!("newest: damaged, whether the newest segment is there is not known: {}", flaw.defect)
@@ -262,15 +237,19 @@ impl Repair {
             Self::UnreadableNote { fault } => {
                 format!("newest: cannot be read, whether the newest segment is there is not known: {fault}")
             }
-            Self::ForeignFile { slot, flaw } => format!("{}: not a segment of this log: {flaw}", file(slot)),
-            Self::UnreadableFile { slot, fault } => format!("{}: {fault}", file(slot)),
-            Self::OpenTransaction { stream, first_seq } => {
-                format!(
-                    "{}: an incomplete transaction from sequence {first_seq} on is discarded; it was never acknowledged",
-                    name(*stream)
-                )
-            }
+            Self::ForeignFile { slot, flaw } => format!("{slot}: not a segment of this log: {flaw}"),
+            Self::UnreadableFile { slot, fault } => format!("{slot}: {fault}"),
+            Self::OpenTransaction { stream, first_seq } => format!(
+                "{}: an incomplete transaction from sequence {first_seq} on is discarded; it was never acknowledged",
+                name(*stream)
+            ),
         }
+    }
+}
+
+impl fmt::Display for Repair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe(|stream| format!("stream {}", stream.get())))
     }
 }
 
@@ -317,11 +296,11 @@ impl fmt::Display for Refusal {
         match self {
             Self::Unlistable(fault) => write!(f, "the files of the log cannot be listed: {fault}"),
             Self::LaterVersion { slot, flaw } => {
-                write!(f, "{:08}.segment was written by a later version: {flaw}", slot.0)
+                write!(f, "{slot} was written by a later version: {flaw}")
             }
-            Self::Unflushable { slot, fault } => write!(f, "{:08}.segment cannot be flushed: {fault}", slot.0),
+            Self::Unflushable { slot, fault } => write!(f, "{slot} cannot be flushed: {fault}"),
             Self::UnreadableEnd { slot, offset } => {
-                write!(f, "{:08}.segment cannot be read at {offset}, where the log ends or goes on", slot.0)
+                write!(f, "{slot} cannot be read at {offset}, where the log ends or goes on")
             }
         }
     }
