@@ -1,7 +1,6 @@
 //! Small and shared: collections for things of which there are very many.
 
 use std::collections::{HashSet, VecDeque};
-use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
@@ -12,15 +11,10 @@ const SWEEP_AT_LEAST: usize = 32;
 ///
 /// Values that are in use nowhere else go now and then: there are never more than twice as many as are in use, or a
 /// few.
+#[derive(Debug)]
 pub(crate) struct Interner<T> {
     values: HashSet<Arc<T>>,
     sweep_at: usize,
-}
-
-impl<T> fmt::Debug for Interner<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} values", self.values.len())
-    }
 }
 
 impl<T> Default for Interner<T> {

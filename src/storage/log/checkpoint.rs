@@ -96,9 +96,7 @@ impl CheckpointEnd {
             next: (batch != 0).then_some(next),
             previous: Position::from_bits(take()?),
             next_stream_id: take()?,
-            segments: Vec::new(),
-            snapshots: Vec::new(),
-            erase: Vec::new(),
+            ..Self::default()
         };
         for _ in 0..take()? {
             end.segments.push((SegmentNo(u32::try_from(take()?).ok()?), take()?));
@@ -203,7 +201,7 @@ pub(super) struct Checkpoint {
     pub(super) floor: Position,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Writing {
     content: CheckpointEnd,
     /// The last snapshot; `None` while there are more to come.
@@ -383,8 +381,7 @@ impl Checkpoints {
         let previous = self.latest();
         let content = CheckpointEnd { floor: Some(floor), next: Some(next), previous, ..CheckpointEnd::default() };
         let is_requested = std::mem::take(&mut self.is_requested);
-        self.writing =
-            Some(Writing { content, last: None, end: None, at: None, bytes: 0, unapplied: 0, grown: 0, is_requested });
+        self.writing = Some(Writing { content, is_requested, ..Writing::default() });
         self.since = 0;
     }
 

@@ -37,7 +37,7 @@ impl StreamId {
 pub struct SegmentNo(pub u32);
 
 /// A file of a log: `00000012.segment` is slot 12. A slot serves one segment after another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Slot(pub u32);
 
 /// The name of its file.

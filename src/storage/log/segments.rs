@@ -44,7 +44,7 @@ impl Default for Sizes {
 }
 
 /// A segment that holds batches.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Segment {
     pub(super) slot: Slot,
     /// Size of its file.
@@ -71,19 +71,7 @@ pub(super) struct Segment {
 
 impl Segment {
     pub(super) fn empty(slot: Slot, bytes: u32) -> Self {
-        Self {
-            slot,
-            bytes,
-            end: BLOCK_BYTES as u32,
-            sealed: false,
-            records: 0,
-            dead: 0,
-            moved_entries: 0,
-            dying: 0,
-            erase: false,
-            spared_at: None,
-            unmoved_bytes: 0,
-        }
+        Self { slot, bytes, end: BLOCK_BYTES as u32, ..Self::default() }
     }
 
     /// Bytes of records of messages that are probably live.

@@ -14,7 +14,7 @@ use crate::storage::log::Message;
 use crate::storage::log::format::varint::encoded_bytes;
 
 /// A stream's configuration as its record in the log holds it. `None` is "no limit" everywhere.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// When its messages count as kept.
@@ -68,34 +68,9 @@ pub struct Config {
     pub is_fallback: bool,
 }
 
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            durability: Durability::Flushed,
-            max_messages: None,
-            max_bytes: None,
-            max_age: None,
-            max_message_bytes: None,
-            max_per_subject: None,
-            discard: Discard::Old,
-            discard_new_per_subject: false,
-            keep_newest: false,
-            retention: Retention::Limits,
-            first_seq: 0,
-            duplicate_window: 0,
-            duplicate_ids_max: AllIds,
-            allow_expiry: false,
-            sealed: false,
-            marker: None,
-            accounting: Accounting { fixed: 30, headers_extra: 4, counted: Counted::Parts },
-            is_fallback: false,
-        }
-    }
-}
-
 /// Earlier versions forget the oldest ids of a stream beyond a count in its configuration. This one ignores the count that it
 /// reads, and writes one with which those forget none either.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "u32", into = "u32")]
 pub struct AllIds;
 
@@ -131,10 +106,11 @@ impl Marker {
 }
 
 /// When messages count as kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
     /// When they are flushed: nothing is acknowledged or seen before.
+    #[default]
     Flushed,
     /// When they are decided: they are acknowledged at once, and readers wait for their flush.
     Interval,
@@ -143,20 +119,22 @@ pub enum Durability {
 }
 
 /// What gives way when a stream is full.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Discard {
     /// The oldest messages.
+    #[default]
     Old,
     /// The message that comes: it is refused.
     New,
 }
 
 /// When messages go that no limit touches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Retention {
     /// Never.
+    #[default]
     Limits,
     /// When all that are interested have acknowledged them.
     Interest,
@@ -174,6 +152,12 @@ pub struct Accounting {
     /// What counts of the parts.
     #[serde(default = "Counted::before_it_was_noted")]
     pub(crate) counted: Counted,
+}
+
+impl Default for Accounting {
+    fn default() -> Self {
+        Self { fixed: 30, headers_extra: 4, counted: Counted::Parts }
+    }
 }
 
 /// What counts of the parts of a message.

@@ -56,7 +56,7 @@ struct Stretch {
     next: Option<NonZeroU32>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct OpenRun {
     class: Class,
     birth: Option<Position>,
@@ -78,7 +78,7 @@ struct OpenRun {
 }
 
 /// What all records of a run have in common.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Class {
     stream: Option<StreamId>,
     kind: Kind,
@@ -415,23 +415,7 @@ impl Class {
 
 impl OpenRun {
     fn new(class: Class, seq: u64, time: Time) -> Self {
-        Self {
-            class,
-            birth: None,
-            commits: false,
-            piece: 0,
-            count: 0,
-            bytes: 0,
-            saved: 0,
-            first_seq: seq,
-            last_seq: seq,
-            first_live: 0,
-            first_time: time,
-            last_time: time,
-            first_stretch: 0,
-            last_stretch: 0,
-            subject: (0, 0),
-        }
+        Self { class, first_seq: seq, last_seq: seq, first_time: time, last_time: time, ..Self::default() }
     }
 
     #[inline]

@@ -47,39 +47,24 @@ pub fn fragments<'a>(m: &Message<'a>) -> impl Iterator<Item = Fragment<'a>> + us
 }
 
 /// Puts a message together from its parts, as they are met along the log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Assembler {
     bytes_max: usize,
     /// The part that is next.
     expected: Option<(Transaction, FragmentNo)>,
-    first: First,
+    /// What the first part says beside its bytes.
+    first: Message<'static>,
     headers: Vec<u8>,
     payload: Vec<u8>,
     subject: Vec<u8>,
     reply: Vec<u8>,
 }
 
-#[derive(Debug, Default)]
-struct First {
-    seq: u64,
-    time: i64,
-    expires: Option<i64>,
-    id: Option<u128>,
-}
-
 impl Assembler {
     /// Takes messages of up to `bytes_max` bytes of headers and payload.
     #[must_use]
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self {
-            bytes_max,
-            expected: None,
-            first: First::default(),
-            headers: Vec::new(),
-            payload: Vec::new(),
-            subject: Vec::new(),
-            reply: Vec::new(),
-        }
+        Self { bytes_max, ..Self::default() }
     }
 
     /// Adds a part; a first one begins a new message. Returns the message with the last part.
@@ -93,7 +78,7 @@ impl Assembler {
         let (Some(number), Some(part)) = (record.fragment, entry.part) else { return Err(flaw) };
         let m = &record.message;
         if number.index == 0 {
-            self.first = First { seq: m.seq, time: m.time, expires: m.expires, id: m.id };
+            self.first = Message { seq: m.seq, time: m.time, expires: m.expires, id: m.id, ..Message::default() };
             for (kept, given) in [(&mut self.subject, m.subject), (&mut self.reply, m.reply)] {
                 kept.clear();
                 kept.extend_from_slice(given);
@@ -114,8 +99,7 @@ impl Assembler {
             self.expected = Some((part.transaction, next));
             return Ok(None);
         }
-        let First { seq, time, expires, id } = self.first;
         let (subject, reply) = (&self.subject[..], &self.reply[..]);
-        Ok(Some(Message { seq, time, subject, reply, headers: &self.headers, payload: &self.payload, expires, id }))
+        Ok(Some(Message { subject, reply, headers: &self.headers, payload: &self.payload, ..self.first }))
     }
 }

@@ -21,10 +21,11 @@ pub enum Urgency {
 pub const RIDE_ALONG_NS: i64 = 100_000_000;
 
 /// What a run holds. The numbers are those on disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
     /// Messages of a stream, in order of their sequence numbers.
+    #[default]
     Messages = 1,
     /// A stream's configuration: the first of a stream creates it, later ones replace it.
     StreamMeta = 2,

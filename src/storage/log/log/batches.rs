@@ -13,7 +13,7 @@ use crate::storage::log::format::run::{RIDE_ALONG_NS, Urgency};
 use crate::storage::log::segments::Segments;
 
 /// Their [`Pending`]s rise from the first closed batch to the open one, also after a failed commit has returned some.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Batches {
     open: BatchBuilder,
     /// Covers the open batch.
@@ -46,14 +46,7 @@ impl ClosedBatch {
 
 impl Batches {
     pub(super) fn new() -> Self {
-        Self {
-            open: BatchBuilder::default(),
-            open_pending: Pending::FIRST,
-            open_since: None,
-            open_bytes_max: BATCH_BYTES,
-            closed: VecDeque::new(),
-            closed_bytes: 0,
-        }
+        Self { open_pending: Pending::FIRST, open_bytes_max: BATCH_BYTES, ..Self::default() }
     }
 
     /// Takes records. [`Batches::appended`] has to follow.

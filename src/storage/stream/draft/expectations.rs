@@ -18,7 +18,7 @@ pub(super) struct Expectations {
     searches: Vec<Search>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Search {
     filter: Box<[u8]>,
     signature: Signature,
@@ -61,15 +61,7 @@ impl Expectations {
 
     fn begin(&mut self, filter: &[u8], upto: u64) {
         let (signature, scan) = (Signature::of_filter(filter), Some(SubjectScan::default()));
-        self.searches.push(Search {
-            filter: filter.into(),
-            signature,
-            scan,
-            upto,
-            last: 0,
-            subject: Vec::new(),
-            age: 0,
-        });
+        self.searches.push(Search { filter: filter.into(), signature, scan, upto, ..Search::default() });
     }
 }
 

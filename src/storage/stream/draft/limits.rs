@@ -11,8 +11,9 @@ pub(super) const PUBLISH_SLICE: usize = 64;
 pub(super) const LAG_NS: i64 = 1_000_000_000;
 
 /// How long there have been crowded subjects without a break.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Lag {
+    #[default]
     None,
     Since(Tick),
     Long,

@@ -60,7 +60,7 @@ const RIDING_MAX: usize = 4096;
 const MEMORY_KEPT_NS: i64 = 100_000_000;
 
 /// See the module. Its numbers are those that the stream will have.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Draft {
     config: Arc<Config>,
     first: u64,
@@ -150,30 +150,9 @@ impl Draft {
             last_time: stream.last_time,
             last_id: stream.last_id,
             owed: stream.owed.clone(),
-            doomed: Seqs::default(),
-            queue: Queue::default(),
-            overlay: Overlay::default(),
-            ids: HashMap::default(),
             entry_at: stream.last,
-            latest: Pending::NONE,
-            expected: Pending::NONE,
-            consumed: Pending::NONE,
-            crowded: BTreeMap::new(),
-            lag: Lag::None,
-            fronts: None,
-            overdue: Seqs::default(),
-            aged_upto: 0,
-            is_aging_held: false,
-            is_behind: false,
-            expired_upto: 0,
-            missed_upto: 0,
-            search: None,
-            gathers: Vec::new(),
-            expectations: Expectations::default(),
-            owed_filters: OwedFilters::default(),
-            recount: None,
             next_sweep: Tick::MIN,
-            shrinks_at: None,
+            ..Self::default()
         }
     }
 

@@ -19,6 +19,7 @@ pub(super) enum Capture {
     Cleared(Subjects),
 }
 
+#[derive(Default)]
 pub(super) struct Progress {
     /// A bit for each slot: it is encoded already, or has got its subject after the capture began.
     done: Vec<u64>,
@@ -67,15 +68,8 @@ impl Subjects {
     /// Fixes the state that [`Subjects::encode_captured`] yields.
     pub(crate) fn begin_capture(&mut self) {
         assert!(self.capture.is_none(), "one capture at a time");
-        self.capture = Some(Box::new(Capture::Running(Progress {
-            done: vec![0; self.slots.len().div_ceil(64)],
-            left: self.len,
-            cursor: None,
-            added: 0,
-            early: Vec::new(),
-            handed: 0,
-            forgotten: None,
-        })));
+        let progress = Progress { done: vec![0; self.slots.len().div_ceil(64)], left: self.len, ..Progress::default() };
+        self.capture = Some(Box::new(Capture::Running(progress)));
     }
 
     pub(crate) fn abandon_capture(&mut self) {
