@@ -1,7 +1,6 @@
 //! What a stream is told to be.
 
 use std::cell::RefCell;
-use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -230,38 +229,6 @@ impl Accounting {
     }
 }
 
-/// Why a configuration is not accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConfigError {
-    /// A limit of zero would let nothing in.
-    ZeroLimit(&'static str),
-    /// A duration is negative.
-    NegativeDuration(&'static str),
-    /// `discard_new_per_subject` needs `discard: new`.
-    NewPerSubjectWithoutNew,
-    /// `discard_new_per_subject` needs `max_per_subject`.
-    NewPerSubjectWithoutLimit,
-    /// `first_seq` leaves no room for messages.
-    FirstSeqTooLarge,
-    /// An update may not change this.
-    Fixed(&'static str),
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::ZeroLimit(name) => write!(f, "{name} must be greater than zero"),
-            Self::NegativeDuration(name) => write!(f, "{name} must not be negative"),
-            Self::NewPerSubjectWithoutNew => write!(f, "discard_new_per_subject needs discard new"),
-            Self::NewPerSubjectWithoutLimit => write!(f, "discard_new_per_subject needs max_per_subject"),
-            Self::FirstSeqTooLarge => write!(f, "first_seq is too large"),
-            Self::Fixed(name) => write!(f, "{name} cannot be changed"),
-        }
-    }
-}
-
-impl std::error::Error for ConfigError {}
-
 /// Largest sequence number. Twice as many would still fit: the index uses one bit.
 pub(super) const SEQ_MAX: u64 = u64::MAX >> 1;
 
@@ -294,30 +261,30 @@ impl Config {
     ///
     /// # Errors
     /// The first rule that is broken.
-    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+    pub(crate) fn validate(&self) -> Result<(), &'static str> {
         let limits = [
-            ("max_messages", self.max_messages),
-            ("max_bytes", self.max_bytes),
-            ("max_message_bytes", self.max_message_bytes.map(u64::from)),
-            ("max_per_subject", self.max_per_subject),
+            ("max_messages must be greater than zero", self.max_messages),
+            ("max_bytes must be greater than zero", self.max_bytes),
+            ("max_message_bytes must be greater than zero", self.max_message_bytes.map(u64::from)),
+            ("max_per_subject must be greater than zero", self.max_per_subject),
         ];
-        if let Some((name, _)) = limits.iter().find(|(_, limit)| *limit == Some(0)) {
-            return Err(ConfigError::ZeroLimit(name));
+        if let Some((rule, _)) = limits.iter().find(|(_, limit)| *limit == Some(0)) {
+            return Err(rule);
         }
         if self.max_age.is_some_and(|age| age <= 0) {
-            return Err(ConfigError::NegativeDuration("max_age"));
+            return Err("max_age must not be negative");
         }
         if self.duplicate_window < 0 {
-            return Err(ConfigError::NegativeDuration("duplicate_window"));
+            return Err("duplicate_window must not be negative");
         }
         if self.discard_new_per_subject && self.discard != Discard::New {
-            return Err(ConfigError::NewPerSubjectWithoutNew);
+            return Err("discard_new_per_subject needs discard new");
         }
         if self.discard_new_per_subject && self.max_per_subject.is_none() {
-            return Err(ConfigError::NewPerSubjectWithoutLimit);
+            return Err("discard_new_per_subject needs max_per_subject");
         }
         if self.first_seq > SEQ_MAX / 2 {
-            return Err(ConfigError::FirstSeqTooLarge);
+            return Err("first_seq is too large");
         }
         Ok(())
     }
@@ -325,17 +292,17 @@ impl Config {
     /// Checks `next` as a successor of this configuration.
     ///
     /// # Errors
-    /// What [`Config::validate`] says of it, or the name of what may not change.
-    pub(crate) fn validate_update(&self, next: &Self) -> Result<(), ConfigError> {
+    /// What [`Config::validate`] says of it, or what may not change.
+    pub(crate) fn validate_update(&self, next: &Self) -> Result<(), &'static str> {
         next.validate()?;
         if (self.durability == Durability::Memory) != (next.durability == Durability::Memory) {
-            return Err(ConfigError::Fixed("durability to or from memory"));
+            return Err("durability to or from memory cannot be changed");
         }
         if self.accounting != next.accounting {
-            return Err(ConfigError::Fixed("accounting"));
+            return Err("accounting cannot be changed");
         }
         if self.first_seq != next.first_seq {
-            return Err(ConfigError::Fixed("first_seq"));
+            return Err("first_seq cannot be changed");
         }
         Ok(())
     }

@@ -50,7 +50,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-pub use config::{Accounting, AllIds, Config, ConfigError, Counted, Discard, Durability, Marker, Parts, Retention};
+pub use config::{Accounting, AllIds, Config, Counted, Discard, Durability, Marker, Parts, Retention};
 pub(crate) use draft::MemorySupply;
 pub(crate) use draft::SubjectSearch;
 pub use draft::{Changes, Decider, Draft};
