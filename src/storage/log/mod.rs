@@ -154,7 +154,7 @@ pub use durable::{Durable, Pending, Waiting};
 pub use free_space::FreeSpace;
 pub use ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Slot, StreamId, Time};
 pub(crate) use ledger::SpaceClass;
-pub use log::{COMMIT_BOUNDS_US, Event, Log, OpenSegment, Options, RecordBytes, Refused, Written};
+pub use log::{COMMIT_BOUNDS_US, Event, Full, Log, OpenSegment, Options, RecordBytes, Written};
 pub(crate) use log::{Control, Entry};
 pub use message::Message;
 pub use request::{Answer, DiskFault, Format, IndexTask, Outcome, Request, RequestId};

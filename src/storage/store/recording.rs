@@ -39,7 +39,7 @@ impl Recorder for StreamRecorder<'_> {
     fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full> {
         match &mut self.destination {
             Destination::Group(leader, ..) if leader.has_full_followers => Err(Full),
-            Destination::Log(log) | Destination::Group(.., Some(log)) => log.reserve(messages).map_err(|_| Full),
+            Destination::Log(log) | Destination::Group(.., Some(log)) => log.reserve(messages),
             Destination::Memory(..) | Destination::Group(.., None) => Ok(()),
             Destination::Nowhere => Err(Full),
         }

@@ -128,15 +128,7 @@ impl Gathering {
         self.runs.iter().flat_map(|(seqs, run)| {
             let end = seqs.end.min(self.block.upto + 1);
             let messages = (run.index_of(seqs.start)..run.index_of(end)).map_while(|index| run.get(index));
-            messages.map(|(message, record_bytes)| Detail {
-                seq: message.seq,
-                time: message.time,
-                subject: message.subject,
-                reply_bytes: message.reply.len() as u32,
-                headers_bytes: message.headers.len() as u32,
-                payload_bytes: message.payload.len() as u32,
-                record_bytes,
-            })
+            messages.map(|(message, record_bytes)| Detail::of(&message, record_bytes))
         })
     }
 }

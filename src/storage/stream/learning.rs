@@ -31,7 +31,7 @@ impl Stream {
         };
         let mut at = block.from;
         for detail in details {
-            let Detail { seq, time, record_bytes: record, .. } = detail;
+            let Detail { seq, time, sizes, .. } = detail;
             if seq < at || seq > block.upto || !self.is_needed(seq) {
                 continue;
             }
@@ -41,11 +41,11 @@ impl Stream {
             let size = self.config.accounting.size(&Parts {
                 seq,
                 subject: detail.subject.len(),
-                reply: detail.reply_bytes as usize,
-                headers: detail.headers_bytes as usize,
-                payload: detail.payload_bytes as usize,
+                reply: sizes.reply as usize,
+                headers: sizes.headers as usize,
+                payload: sizes.payload as usize,
             });
-            reading.found.push(Known { seq, time, subject, size, record });
+            reading.found.push(Known { seq, time, subject, size, record: sizes.record });
         }
         miss(at..=block.upto);
         crate::base::work::count(reading.found.len() as u64);

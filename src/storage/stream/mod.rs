@@ -61,8 +61,8 @@ pub(crate) use replay::Sizes;
 pub(crate) use snapshot::Remainder;
 pub(crate) use transfer::{Ending, EndingIds, Gone, IdWindow, IdsToSend};
 pub use types::{
-    Admitted, BatchRefused, Block, Checks, Entry, Full, Inbound, Lookup, Marked, NEVER, Numbering, Observer, Purge,
-    Purged, Recorder, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Stamp, State, SubjectSeq,
+    Admitted, BatchRefused, Block, Checks, Entry, Inbound, Lookup, Marked, NEVER, Numbering, Observer, Purge, Purged,
+    Recorder, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Stamp, State, SubjectSeq,
 };
 
 use self::index::expiry::Expiry;
@@ -75,8 +75,8 @@ use dedup::Dedup;
 use placing::Piece;
 
 use crate::base::clock::{Clock, Tick, Time};
-pub use crate::storage::log::RecordBytes;
 use crate::storage::log::format::varint::ReadError;
+pub use crate::storage::log::{Full, RecordBytes};
 use crate::storage::log::{Pending, Position, SegmentNo, StreamId, Urgency};
 
 /// The committed state of a stream. See the module.

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::Changes;
-use crate::storage::log::{Message, Pending, Position, RecordBytes, SegmentNo, Time, Urgency};
+use crate::storage::log::{Full, Message, Pending, Position, RecordBytes, SegmentNo, Time, Urgency};
 
 /// An [`Inbound::expires`] beyond all time: the message is also exempt from the stream's greatest age.
 pub const NEVER: Time = Time::MAX;
@@ -186,10 +186,6 @@ pub struct BatchRefused {
     /// The refusal.
     pub(crate) refused: Refused,
 }
-
-/// The log (or the store in memory) takes no more at present.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Full;
 
 /// The result of one decision. It counts whole or not at all, also after a crash.
 #[derive(Clone, Copy, Debug)]

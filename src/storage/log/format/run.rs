@@ -7,6 +7,8 @@ use super::codec;
 use super::field::{get, i64_at, put, u32_at, u64_at};
 use super::flaw::{Defect, Flaw};
 use crate::storage::log::ids::{Position, StreamId, Time};
+use crate::storage::log::index::Sizes;
+use crate::storage::log::message::Message;
 
 /// When an appended record wants to reach the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,14 +120,18 @@ pub struct Detail<'a> {
     pub(crate) time: Time,
     /// Its subject.
     pub(crate) subject: &'a [u8],
-    /// Bytes of the reply subject. The stream's size is counted from these, and those of the other parts.
-    pub(crate) reply_bytes: u32,
-    /// Bytes of the block of headers.
-    pub(crate) headers_bytes: u32,
-    /// Bytes of the payload.
-    pub(crate) payload_bytes: u32,
-    /// Bytes of its record in the log.
-    pub(crate) record_bytes: u32,
+    /// The stream's size is counted from these, and from the subject.
+    pub(crate) sizes: Sizes,
+}
+
+impl<'a> Detail<'a> {
+    /// Of a message whose record has so many bytes.
+    #[inline]
+    pub(crate) fn of(message: &Message<'a>, record: u32) -> Self {
+        let [reply, headers, payload] = [message.reply, message.headers, message.payload].map(|it| it.len() as u32);
+        let sizes = Sizes { record, reply, headers, payload };
+        Self { seq: message.seq, time: message.time, subject: message.subject, sizes }
+    }
 }
 
 /// Bytes of an index entry as this version writes it.

@@ -10,7 +10,7 @@ use crate::storage::log::format::batch::{Batch, Expect, Run, parse};
 use crate::storage::log::format::codec;
 use crate::storage::log::format::flaw::{Defect, Flaw};
 use crate::storage::log::format::record::{Record, records};
-use crate::storage::log::format::run::Kind;
+use crate::storage::log::format::run::{Detail, Kind};
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::ids::{BLOCK_BYTES, LogId, Position, SegmentNo, Slot, StreamId};
 use crate::storage::log::recovery::Files;
@@ -150,11 +150,7 @@ impl Gathered {
                     at
                 });
             listed.push(Listed { seq: message.seq, subject, sizes: self.texts.len() as u32 });
-            let [reply, headers, payload] = [message.reply, message.headers, message.payload].map(|it| it.len() as u32);
-            Sizes::encode(
-                (!entry.fragment).then_some(Sizes { record: bytes, reply, headers, payload }),
-                &mut self.texts,
-            );
+            Sizes::encode((!entry.fragment).then_some(Detail::of(&message, bytes).sizes), &mut self.texts);
             let most = if is_compressed { usize::MAX } else { SLICE_BYTES.max(SLICE_SUBJECTS * message.subject.len()) };
             match slices[counts.1..].last_mut().filter(|slice| (slice.content.bytes + bytes) as usize <= most) {
                 Some(slice) => {

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Log, Refused};
+use super::{Full, Log};
 use crate::base::clock::Clock;
 use crate::storage::log::checkpoint::CHUNK_BYTES;
 use crate::storage::log::durable::Pending;
@@ -53,7 +53,7 @@ impl Log {
     /// # Errors
     /// When there is no space for them.
     #[inline]
-    pub(crate) fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Refused> {
+    pub(crate) fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full> {
         self.reserve_bytes(messages.iter().map(body_bytes).sum())
     }
 

@@ -21,7 +21,7 @@
 //!
 //! Files are made ready ahead of need, one at a time. Messages are taken only while all that is not flushed finds room
 //! in the segment that is being written, in files that are ready, and in the space known to be free; else they are
-//! refused ([`Refused::Full`]). The [reserved segments](super::segments::RESERVED_SEGMENTS) are for everything else.
+//! refused ([`Full`]). The [reserved segments](super::segments::RESERVED_SEGMENTS) are for everything else.
 //! When a file can be made ready again, because space has come back or a segment was recycled, messages are taken
 //! again. Checkpoints may be larger than the reserve: [`super::ledger`] tells how they find room. `garbage.rs` tells which
 //! segments are worth cleaning, and `idle.rs` how a log gives files back when little is written.
@@ -103,12 +103,9 @@ pub(crate) const BATCH_BYTES: usize = 512 << 10;
 /// What has failed in a fresh segment, or beside the segments, is tried again after this time.
 const RETRY_NS: i64 = 1_000_000_000;
 
-/// Why something was not appended.
+/// The log (or the store in memory) takes no more at present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
-    /// No space is left for messages.
-    Full,
-}
+pub struct Full;
 
 /// What has happened to the log.
 #[derive(Debug)]

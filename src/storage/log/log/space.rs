@@ -1,6 +1,6 @@
 //! Keeps the [ledger of disk space](crate::storage::log::ledger) up to date, and admits writers by it.
 
-use super::{Log, Refused};
+use super::{Full, Log};
 use crate::storage::log::ids::BLOCK_BYTES;
 use crate::storage::log::ledger::{GROWTH_SHARE, SMALL_REMOVAL_BYTES, SpaceClass, SpaceLedger, footprint};
 
@@ -38,7 +38,7 @@ impl Log {
 
     /// As [`Log::reserve`], for messages of so many bytes.
     #[inline]
-    pub(crate) fn reserve_bytes(&mut self, bytes: usize) -> Result<(), Refused> {
+    pub(crate) fn reserve_bytes(&mut self, bytes: usize) -> Result<(), Full> {
         // What is appended may be padded, and its index and the end of the segment take something too.
         let wanted = self.batches.unflushed_with(bytes) + 4 * BLOCK_BYTES;
         if self.claim.covers(wanted) {
@@ -50,7 +50,7 @@ impl Log {
         }
         self.measure_room();
         self.segments.wanted = true;
-        Err(Refused::Full)
+        Err(Full)
     }
 
     /// Finds out how much may be unflushed, and claims space for no more than what is.

@@ -77,6 +77,7 @@ mod tests {
 
     use super::*;
     use crate::storage::log::Detail;
+    use crate::storage::log::index::Sizes as RecordSizes;
     use crate::storage::stream::tests::Nobody;
 
     /// Enough for several blocks beyond the oldest messages, whose sizes the stream knows.
@@ -114,10 +115,7 @@ mod tests {
                     seq: *seq,
                     time: 1,
                     subject: subject.as_bytes(),
-                    reply_bytes: 0,
-                    headers_bytes: 0,
-                    payload_bytes: *payload_bytes,
-                    record_bytes: 0,
+                    sizes: RecordSizes { reply: 0, headers: 0, payload: *payload_bytes, record: 0 },
                 });
                 let details = details.collect::<Vec<_>>();
                 self.draft.supply(&mut self.stream, &Clock::at(1), details, &mut Nobody);

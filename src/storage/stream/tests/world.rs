@@ -10,6 +10,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
+use crate::storage::log::index::Sizes as RecordSizes;
 use crate::storage::log::{Detail, Message};
 
 pub(super) const MS: i64 = 1_000_000;
@@ -555,10 +556,12 @@ impl World {
                 seq: record.seq,
                 time: record.stored.time,
                 subject: &record.stored.subject,
-                reply_bytes: 0,
-                headers_bytes: record.stored.headers as u32,
-                payload_bytes: record.stored.payload as u32,
-                record_bytes: record.bytes(),
+                sizes: RecordSizes {
+                    reply: 0,
+                    headers: record.stored.headers as u32,
+                    payload: record.stored.payload as u32,
+                    record: record.bytes(),
+                },
             })
             .collect();
         assert!(block.from <= block.upto && block.upto <= self.stream.last_seq(), "{block:?}");

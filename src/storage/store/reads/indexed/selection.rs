@@ -13,7 +13,7 @@ use super::{Index, IndexReader, Indexed, Indexes, PartKind, known};
 use crate::base::clock::Clock;
 use crate::base::subject::has_wildcard;
 use crate::base::work;
-use crate::storage::log::index::{Directory, Posting, Section, Sizes, SubjectHash};
+use crate::storage::log::index::{Directory, Posting, Section, SubjectHash};
 use crate::storage::log::{Detail, Position, StreamId};
 use crate::storage::store::reads::cache::IndexItem;
 use crate::storage::store::streams::Streams;
@@ -164,10 +164,7 @@ impl Store {
             None => {}
         }
         let details = found.iter().filter_map(|(Posting { seq, sizes }, subject)| {
-            let Sizes { record, reply, headers, payload } = (*sizes)?;
-            let (reply_bytes, headers_bytes, payload_bytes, record_bytes) = (reply, headers, payload, record);
-            let subject = &matches.subjects[subject.clone()];
-            Some(Detail { seq: *seq, time: 0, subject, reply_bytes, headers_bytes, payload_bytes, record_bytes })
+            Some(Detail { seq: *seq, time: 0, sizes: (*sizes)?, subject: &matches.subjects[subject.clone()] })
         });
         self.writer().decide_unasked(now, of, |stream, draft, recorder| {
             draft.supply_matches(stream, now, from..=upto, details, recorder);
