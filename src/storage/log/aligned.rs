@@ -76,12 +76,6 @@ impl AlignedBuf {
         self.len
     }
 
-    /// Whether there is nothing in it.
-    #[must_use]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     /// Bytes it holds without growing.
     #[must_use]
     pub(crate) fn capacity(&self) -> usize {

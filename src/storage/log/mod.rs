@@ -143,7 +143,7 @@ pub use self::format::builder::{BatchBuilder, RECORD_BYTES_MAX, RUN_BYTES, Seale
 pub use self::format::flaw::{Defect, Flaw};
 pub use self::format::fragment::{Assembler, Fragment, fragments, needs_fragments};
 pub use self::format::note::{NOTE_BYTES_MAX, Note};
-pub use self::format::record::{FragmentNo, Record, Records, control_records, messages, records};
+pub use self::format::record::{FragmentNo, Record, Records, control_records, records};
 pub use self::format::run::{
     Detail, ENTRY_BYTES, Kind, PlacedRun, RIDE_ALONG_NS, RunEntry, Transaction, TransactionPart, Urgency,
 };

@@ -196,7 +196,7 @@ impl Stream {
             *seqs = Seqs::default();
         }
         self.subjects.clear();
-        self.expiry.clear();
+        self.expiry = Expiry::default();
         self.index.clear();
         self.pieces.clear();
         self.move_first(self.last + 1);

@@ -314,12 +314,13 @@ impl Dedup {
     pub(super) fn begin_encoding(&self, out: &mut Vec<u8>) -> Capture {
         self.encode_buckets(0, out);
         put(out, self.len);
-        Capture { walk: Walk::new(self.oldest()..=self.newest), left: self.len, later: HashSet::default() }
+        let walk = Walk { seqs: self.oldest()..=self.newest, part: 0 };
+        Capture { walk, left: self.len, later: HashSet::default() }
     }
 
     /// A walk through the ids of the messages after a number.
     pub(super) fn walk_after(&self, after: u64) -> Walk {
-        Walk::new(after + 1..=self.newest)
+        Walk { seqs: after + 1..=self.newest, part: 0 }
     }
 
     /// Tells `each` the ids of the next array. Returns the bytes that it has looked at, or `None` at the end.
@@ -342,12 +343,6 @@ impl Dedup {
         entries * size_of::<IdEntry>()
             + self.parts.capacity() * size_of::<IdArray>()
             + self.buckets.capacity() * size_of::<Bucket>()
-    }
-}
-
-impl Walk {
-    fn new(seqs: RangeInclusive<u64>) -> Self {
-        Self { seqs, part: 0 }
     }
 }
 

@@ -155,14 +155,6 @@ const GRAIN: Grain =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flaw(pub(crate) &'static str);
 
-impl fmt::Display for Flaw {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
-    }
-}
-
-impl std::error::Error for Flaw {}
-
 impl From<ReadError> for Flaw {
     fn from(error: ReadError) -> Self {
         Self(match error {

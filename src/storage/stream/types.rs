@@ -210,14 +210,12 @@ pub trait Recorder {
     fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full>;
 
     /// Whether so many bytes leave alone the space that is kept for a full disk.
-    fn has_room_beside_reserve(&self, bytes: usize) -> bool {
-        let _ = bytes;
+    fn has_room_beside_reserve(&self, _bytes: usize) -> bool {
         true
     }
 
     /// Whether the next entry may hold about so many bytes of removals.
-    fn has_room_for_removals(&self, bytes: usize) -> bool {
-        let _ = bytes;
+    fn has_room_for_removals(&self, _bytes: usize) -> bool {
         true
     }
 
@@ -239,15 +237,12 @@ pub trait Observer {
     fn removed(&mut self, seqs: RangeInclusive<u64>);
 
     /// The same of one message whose subject is known.
-    fn removed_one(&mut self, seq: u64, subject: &[u8]) {
-        let _ = subject;
+    fn removed_one(&mut self, seq: u64, _subject: &[u8]) {
         self.removed(seq..=seq);
     }
 
     /// Streams in memory: the store may drop these messages.
-    fn gone(&mut self, seqs: RangeInclusive<u64>) {
-        let _ = seqs;
-    }
+    fn gone(&mut self, _seqs: RangeInclusive<u64>) {}
 }
 
 /// A marker that was stored.

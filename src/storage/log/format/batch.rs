@@ -86,6 +86,7 @@ pub struct Batch<'a> {
 pub struct Summary {
     pub(crate) head: Head,
     pub(crate) head_crc: u32,
+    /// Bytes that the batch takes on disk: whole blocks.
     pub(crate) bytes: u32,
     content_end: u32,
     runs: u32,
@@ -168,7 +169,7 @@ pub fn parse_index<'a>(bytes: &'a [u8], expect: &Expect) -> Result<Batch<'a>, Fl
     }
     let summary = Summary { head, head_crc: stored, bytes: total, content_end, runs, entry_bytes };
     let batch = Batch::of(summary, bytes);
-    batch.entries().try_for_each(|entry| entry.map(drop))?;
+    (0..runs).map_while(|place| batch.entry(place)).try_for_each(|entry| entry.map(drop))?;
     Ok(batch)
 }
 
@@ -330,9 +331,8 @@ impl<'a> Batch<'a> {
 
     /// Its runs with their places in the index, which [`Batch::run`] takes.
     pub(crate) fn numbered_runs(&self) -> impl Iterator<Item = (u32, Run<'a>)> + use<'a> {
-        let (bytes, base) = (self.bytes, self.summary.head.position.offset());
-        let entries = (0..).zip(self.entries());
-        entries.filter_map(move |(place, entry)| Some((place, Run { entry: entry.ok().flatten()?, bytes, base })))
+        let batch = *self;
+        (0..self.places()).filter_map(move |place| Some((place, batch.run(place)?)))
     }
 
     /// The run at a place of the index, if there is one and it may not be skipped.
@@ -348,11 +348,6 @@ impl<'a> Batch<'a> {
         self.summary.runs
     }
 
-    fn entries(&self) -> impl Iterator<Item = Result<Option<RunEntry>, Flaw>> + use<'a> {
-        let batch = *self;
-        (0..self.summary.runs).map_while(move |place| batch.entry(place))
-    }
-
     /// The entry at a place of the index.
     fn entry(&self, place: u32) -> Option<Result<Option<RunEntry>, Flaw>> {
         let Summary { head, entry_bytes, runs, content_end, .. } = self.summary;
@@ -365,12 +360,6 @@ impl<'a> Batch<'a> {
 }
 
 impl Summary {
-    /// Bytes that the batch takes on disk: whole blocks.
-    #[must_use]
-    pub(crate) fn bytes(&self) -> u32 {
-        self.bytes
-    }
-
     pub(crate) fn next(&self) -> Next {
         Next { batch: self.head.batch.next(), chain: self.head_crc, epoch: self.head.epoch }
     }

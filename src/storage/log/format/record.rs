@@ -168,18 +168,6 @@ pub(crate) fn loose_records(content: &[u8], count: u32, seqs: RangeInclusive<u64
     Records { rest: content, content, entry, seq: *seqs.start(), time: 0, subject: None, seen: 0 }
 }
 
-/// Reads the messages of a run that holds whole ones; a part of one is a flaw here.
-pub fn messages<'a>(content: &'a [u8], entry: &RunEntry) -> impl Iterator<Item = Result<Message<'a>, Flaw>> + use<'a> {
-    let offset = entry.offset;
-    records(content, entry).map(move |record| {
-        let record = record?;
-        match record.fragment {
-            None => Ok(record.message),
-            Some(_) => Err(Flaw::new(offset, Defect::Fragment)),
-        }
-    })
-}
-
 impl<'a> Records<'a> {
     fn next_record(&mut self) -> Result<Record<'a>, Defect> {
         let mut reader = Reader::new(self.rest);

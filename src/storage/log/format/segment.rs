@@ -232,10 +232,6 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
-    pub(crate) fn clear(&mut self) {
-        self.streams.clear();
-    }
-
     pub(crate) fn add(&mut self, run: &PlacedRun) {
         if run.kind != Kind::Messages {
             return;

@@ -11,7 +11,7 @@ use super::builder::{BatchBuilder, RECORD_BYTES_MAX, RUN_BYTES};
 use super::codec::{Compressor, decompress};
 use super::flaw::{Defect, Flaw};
 use super::fragment::{Assembler, fragments, needs_fragments};
-use super::record::{control_records, messages, records};
+use super::record::{control_records, records};
 use super::run::{Kind, RunEntry, Transaction, TransactionPart};
 use super::segment::{Seal, SegmentHead, StoreId, StreamSummary};
 use crate::storage::log::aligned::AlignedBuf;
@@ -50,7 +50,9 @@ fn expect(head: &Head) -> Expect {
 
 /// The messages of a sound run that is not compressed.
 fn messages_of<'a>(run: &Run<'a>) -> impl Iterator<Item = Result<Message<'a>, Flaw>> + use<'a> {
-    messages(run.stored().expect("sound"), &run.entry)
+    let part = Flaw::new(run.entry.offset, Defect::Fragment);
+    let records = records(run.stored().expect("sound"), &run.entry);
+    records.map(move |record| record.and_then(|it| if it.fragment.is_none() { Ok(it.message) } else { Err(part) }))
 }
 
 fn message(seq: u64, payload: &[u8]) -> Message<'_> {
@@ -301,7 +303,8 @@ fn compressed_runs_come_back_and_are_never_believed() {
     assert!(sealed.runs[0].saved_bytes > 4000 && sealed.runs[1].saved_bytes == 0, "{:?}", sealed.runs);
     let run = parse(&buffer, &expect(&head())).expect("sound").runs().next().expect("two runs");
     let (content, stored) = (run.content().expect("sound"), run.stored().expect("sound"));
-    assert!(messages(&content, &run.entry).eq((1..=50).map(|seq| Ok(message(seq, &[7; 100])))));
+    let messages = records(&content, &run.entry).map(|record| record.map(|record| record.message));
+    assert!(messages.eq((1..=50).map(|seq| Ok(message(seq, &[7; 100])))));
     for bit in 0..stored.len() * 8 {
         let mut flipped = stored.to_vec();
         flipped[bit / 8] ^= 1 << (bit % 8);
@@ -575,7 +578,8 @@ fn read_all(batch: &Batch<'_>) -> BTreeMap<u64, Vec<String>> {
         let of = read.entry(run.entry.stream.map_or(0, StreamId::get)).or_default();
         if run.entry.kind == Kind::Messages {
             let Ok(content) = run.content() else { continue };
-            of.extend(messages(&content, &run.entry).flatten().map(|m| format!("{m:?}")));
+            let whole = records(&content, &run.entry).flatten().filter(|record| record.fragment.is_none());
+            of.extend(whole.map(|record| format!("{:?}", record.message)));
         } else {
             let Ok(records) = run.control_records() else { continue };
             of.extend(records.flatten().map(|record| format!("{:?} {record:?}", run.entry.kind)));

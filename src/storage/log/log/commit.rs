@@ -277,7 +277,7 @@ impl Commits {
             // again.
             let (no, spare) = segments.begin()?;
             self.between_segments = false;
-            self.footer.clear();
+            self.footer = Footer::default();
             // Head and first batches are one write. If a power cut keeps the head alone, recovery finds a segment
             // without batches, takes its file for spare, and ends the log in the segment before.
             data.push(Arc::new(encoder.segment_head(now, no, spare.bytes, &self.tail)));

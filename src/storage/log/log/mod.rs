@@ -304,7 +304,7 @@ impl Log {
         self.hurry_retired(now);
         let Self { segments, request_ids: ids, .. } = self;
         requests.extend(self.note.ask(now, self.id, self.store, self.commits.tail().segment, segments, ids));
-        requests.extend(self.preparer.ask(now, segments, &self.claim, self.statistics.commit_bytes(), ids));
+        requests.extend(self.preparer.ask(now, segments, &self.claim, self.statistics.commit_bytes, ids));
         requests.extend(self.start_commit(now));
         self.measure_room();
     }
@@ -343,12 +343,12 @@ impl Log {
     /// What it has written since it was opened.
     #[must_use]
     pub fn written(&self) -> Written {
-        self.statistics.written()
+        self.statistics.written
     }
 
     /// The time that commits of new messages have taken since it was opened.
     pub(crate) fn publishing_ns(&self) -> i64 {
-        self.statistics.publishing_ns()
+        self.statistics.publishing_ns
     }
 
     /// Whether the note names the newest segment, or cannot be written for now. A log that is closed before that works

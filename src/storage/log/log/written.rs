@@ -39,24 +39,12 @@ pub struct Written {
 #[derive(Debug, Default)]
 pub(super) struct WriteStatistics {
     /// A moving average of commits.
-    commit_bytes: u64,
-    written: Written,
-    publishing_ns: i64,
+    pub(super) commit_bytes: u64,
+    pub(super) written: Written,
+    pub(super) publishing_ns: i64,
 }
 
 impl WriteStatistics {
-    pub(super) fn written(&self) -> Written {
-        self.written
-    }
-
-    pub(super) fn publishing_ns(&self) -> i64 {
-        self.publishing_ns
-    }
-
-    pub(super) fn commit_bytes(&self) -> u64 {
-        self.commit_bytes
-    }
-
     pub(super) fn count_cleaned(&mut self, reclaimed: u64) {
         self.written.cleaned_segments += 1;
         self.written.reclaimed += reclaimed;

@@ -40,7 +40,7 @@ const CHANGE_BYTES: usize = 4;
 /// Messages of some subjects, gathered by reading.
 #[derive(Debug)]
 pub(super) struct Gather {
-    filter: Box<[u8]>,
+    pub(super) filter: Box<[u8]>,
     purpose: Purpose,
     /// Everything below has been looked at.
     pub(super) next: u64,
@@ -69,10 +69,6 @@ enum Purpose {
 }
 
 impl Gather {
-    pub(super) fn filter(&self) -> &[u8] {
-        &self.filter
-    }
-
     /// A living message that was read, or that an index has named.
     fn look_at(&mut self, known: &Known, subject: &[u8]) {
         if (self.next..=self.upto).contains(&known.seq) && selects(&self.filter, subject) {

@@ -108,7 +108,7 @@ impl Draft {
             (subject.last.saturating_sub(subject.first) / subject.count >= RARE_STEP).then_some(subject)
         };
         let (filter, seqs, is_backward) = match target {
-            Target::Gather(place) => (self.gathers[*place].filter(), block.from..=self.gathers[*place].last, false),
+            Target::Gather(place) => (&*self.gathers[*place].filter, block.from..=self.gathers[*place].last, false),
             Target::Crowd(text) | Target::Front(text) => {
                 (&**text, block.from..=if_rare(stream.subjects.find(text)?)?.last.max(block.upto), false)
             }

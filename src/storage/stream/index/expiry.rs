@@ -84,10 +84,6 @@ impl Expiry {
         }
     }
 
-    pub(crate) fn clear(&mut self) {
-        *self = Self::default();
-    }
-
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let steps: Vec<_> = self.due.iter().collect();
         let periods = || steps.chunk_by(|(one, _), (next, _)| one.div_euclid(PERIOD) == next.div_euclid(PERIOD));

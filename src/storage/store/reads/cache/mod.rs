@@ -359,7 +359,7 @@ impl Cache {
         if let Some((key, there, chunk)) = self.at(position)
             && let Some(index) = chunk.indexes.get(&position.offset())
         {
-            return Ok((key, there.slice(..index.summary.bytes() as usize), Arc::clone(index)));
+            return Ok((key, there.slice(..index.summary.bytes as usize), Arc::clone(index)));
         }
         let bytes = self.batch(log, position, end)?;
         let damaged = |flaw| Miss::Damaged { position, upto: None, flaw };
