@@ -355,14 +355,7 @@ impl BatchBuilder {
         let opened = self.runs.len();
         let index = match self.latest.entry((class.stream, class.kind == Kind::Removal)) {
             Entry::Occupied(latest) if self.runs[*latest.get()].takes(&class, seq) => *latest.get(),
-            Entry::Occupied(mut latest) => {
-                latest.insert(opened);
-                opened
-            }
-            Entry::Vacant(latest) => {
-                latest.insert(opened);
-                opened
-            }
+            other => *other.insert(opened).get(),
         };
         if index == opened {
             if opened == 0 {

@@ -133,15 +133,8 @@ struct Bounds {
 /// Reads the records of a run of messages. `content` is what [`crate::storage::log::Run::content`] returned.
 #[must_use]
 pub fn records<'a>(content: &'a [u8], entry: &RunEntry) -> Records<'a> {
-    Records {
-        rest: content,
-        content,
-        entry: Bounds { offset: entry.offset, count: entry.count, last_seq: entry.last_seq, fragment: entry.fragment },
-        seq: entry.first_seq,
-        time: entry.first_time,
-        subject: None,
-        seen: 0,
-    }
+    let RunEntry { offset, count, first_seq, last_seq, first_time, fragment, .. } = *entry;
+    Records::new(content, Bounds { offset, count, last_seq, fragment }, first_seq, first_time)
 }
 
 /// Reads the records of a [slice](crate::storage::log::index::Slice) of a run. `subject` is that of the record before.
@@ -151,24 +144,19 @@ pub(crate) fn records_of_slice<'a>(content: &'a [u8], slice: &Slice, subject: &'
     let seen = u32::from(seq < slice.first_seq);
     let Slice { last_seq, count, content: Part { offset, .. }, .. } = *slice;
     let bounds = Bounds { offset, count: count.saturating_add(seen), last_seq, fragment: false };
-    Records {
-        rest: content,
-        content,
-        entry: bounds,
-        seq,
-        time,
-        subject: (!subject.is_empty()).then_some(subject),
-        seen,
-    }
+    Records { subject: (!subject.is_empty()).then_some(subject), seen, ..Records::new(content, bounds, seq, time) }
 }
 
 /// Reads `count` whole messages that lie in no run, and whose time begins at zero.
 pub(crate) fn loose_records(content: &[u8], count: u32, seqs: RangeInclusive<u64>) -> Records<'_> {
-    let entry = Bounds { offset: 0, count, last_seq: *seqs.end(), fragment: false };
-    Records { rest: content, content, entry, seq: *seqs.start(), time: 0, subject: None, seen: 0 }
+    Records::new(content, Bounds { offset: 0, count, last_seq: *seqs.end(), fragment: false }, *seqs.start(), 0)
 }
 
 impl<'a> Records<'a> {
+    fn new(content: &'a [u8], entry: Bounds, seq: u64, time: Time) -> Self {
+        Self { rest: content, content, entry, seq, time, subject: None, seen: 0 }
+    }
+
     fn next_record(&mut self) -> Result<Record<'a>, Defect> {
         let mut reader = Reader::new(self.rest);
         let [flags] = reader.array()?;

@@ -236,26 +236,15 @@ impl Footer {
         if run.kind != Kind::Messages {
             return;
         }
-        let (count, bytes) = (u64::from(run.count), u64::from(run.content_bytes));
-        self.streams
-            .entry(run.stream)
-            .and_modify(|summary| {
-                summary.first_seq = summary.first_seq.min(run.first_seq);
-                summary.last_seq = summary.last_seq.max(run.last_seq);
-                summary.first_time = summary.first_time.min(run.first_time);
-                summary.last_time = summary.last_time.max(run.last_time);
-                summary.count += count;
-                summary.bytes += bytes;
-            })
-            .or_insert(StreamSummary {
-                stream: run.stream,
-                first_seq: run.first_seq,
-                last_seq: run.last_seq,
-                first_time: run.first_time,
-                last_time: run.last_time,
-                count,
-                bytes,
-            });
+        let PlacedRun { stream, first_seq, last_seq, first_time, last_time, .. } = *run;
+        let empty = StreamSummary { stream, first_seq, last_seq, first_time, last_time, count: 0, bytes: 0 };
+        let summary = self.streams.entry(stream).or_insert(empty);
+        summary.first_seq = summary.first_seq.min(first_seq);
+        summary.last_seq = summary.last_seq.max(last_seq);
+        summary.first_time = summary.first_time.min(first_time);
+        summary.last_time = summary.last_time.max(last_time);
+        summary.count += u64::from(run.count);
+        summary.bytes += u64::from(run.content_bytes);
     }
 
     /// The records of the footer.

@@ -153,11 +153,8 @@ impl Commits {
     /// flushed in part only, as snapshots do not know its places either.
     pub(in crate::storage::log) fn walk_from(&self) -> (Position, Next) {
         let tail = Position::new(self.tail.segment.max(SegmentNo(1)), self.tail.end.max(BLOCK_BYTES as u32));
-        let unfinished = self.unfinished.values().copied();
-        unfinished
-            .chain([(tail, self.tail.next)])
-            .min_by_key(|(position, _)| *position)
-            .unwrap_or((tail, self.tail.next))
+        let unfinished = self.unfinished.values().copied().filter(|(position, _)| *position <= tail);
+        unfinished.min_by_key(|(position, _)| *position).unwrap_or((tail, self.tail.next))
     }
 
     /// The first segment that holds a part of a transaction that is not complete.
