@@ -96,7 +96,7 @@ const LOSE: u64 = 5;
 impl<T> Change<T> {
     /// The same change, with its subject held in another way.
     #[inline]
-    pub(crate) fn map<U>(&self, convert: impl FnOnce(&T) -> U) -> Change<U> {
+    pub(crate) fn map<'a, U>(&'a self, convert: impl FnOnce(&'a T) -> U) -> Change<U> {
         match *self {
             Self::Store(Stored { seq, time, ref subject, size, record, expires, id, is_unmarked }) => {
                 Change::Store(Stored { seq, time, subject: convert(subject), size, record, expires, id, is_unmarked })

@@ -27,8 +27,7 @@ impl Stream {
     /// The first message at or after `from`.
     #[must_use]
     pub(crate) fn next(&self, from: u64) -> Lookup {
-        let seq = self.deleted.next_absent(from.max(self.first));
-        if seq <= self.last { self.found(seq) } else { Lookup::None }
+        self.found_or_none(self.next_live(from))
     }
 
     /// The last message at or before `upto`.
@@ -55,10 +54,7 @@ impl Stream {
             let block = Block { from, upto: self.last, position: None };
             return if from <= block.upto { Lookup::Read(block) } else { Lookup::None };
         }
-        match self.index.stretch_of_time(time) {
-            Some(stretch) => self.read(from.max(stretch.entry.first_seq), self.last),
-            None => Lookup::None,
-        }
+        self.index.stretch_of_time(time).map_or(Lookup::None, |at| self.read(from.max(at.entry.first_seq), self.last))
     }
 
     /// The first message at or after `from` whose subject `filter` matches.
@@ -96,14 +92,10 @@ impl Stream {
         // A read need not go beyond what is known.
         let high = high.min(sure.saturating_sub(1)).min(last);
         if low <= high {
-            return self.read_masked(
-                low,
-                high,
-                if is_complete { self.mask_of(filter) } else { index::places::ANY },
-                sure,
-            );
+            let mask = if is_complete { self.mask_of(filter) } else { index::places::ANY };
+            return self.read_masked(low, high, mask, sure);
         }
-        if sure <= last { self.found(sure) } else { Lookup::None }
+        self.found_or_none(sure)
     }
 
     /// The first block from `from` on, for a reader that has no time to ask the subjects.
@@ -294,7 +286,7 @@ impl Stream {
                 return Lookup::Read(Block { from, upto, position: Some(stretch.entry.position) });
             }
         }
-        self.found_or_none(if sure <= self.last { sure } else { 0 })
+        self.found_or_none(sure)
     }
 
     fn found(&self, seq: u64) -> Lookup {
@@ -303,11 +295,9 @@ impl Stream {
     }
 
     fn found_or_none(&self, seq: u64) -> Lookup {
-        if seq == 0 { Lookup::None } else { self.found(seq) }
+        if (1..=self.last).contains(&seq) { self.found(seq) } else { Lookup::None }
     }
-}
 
-impl Stream {
     /// Messages from `from` on.
     #[must_use]
     pub(crate) fn readable_from(&self, from: u64) -> u64 {

@@ -93,20 +93,9 @@ impl Stream {
     }
 
     fn place_moved(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
-        let range = run.first_seq..=run.last_seq;
         // What is needed leaves its old places, each with its share of bytes.
-        let needed = self.needed_in(range.clone());
-        let mut left = Vec::new();
-        for stretch in self.index.stretches(run.first_seq) {
-            if stretch.entry.first_seq > run.last_seq {
-                break;
-            }
-            let (from, upto) = (stretch.entry.first_seq.max(run.first_seq), stretch.upto.min(run.last_seq));
-            if from <= upto {
-                left.push((stretch.entry.position.segment(), self.needed_in(from..=upto)));
-            }
-        }
-        for (old, count) in left.into_iter().filter(|(_, count)| *count > 0) {
+        let needed = self.needed_in(run.first_seq..=run.last_seq);
+        for (old, count) in self.needed_by_stretch(run.first_seq, run.last_seq) {
             let bytes = (u64::from(run.record_bytes()) * count).checked_div(needed).unwrap_or(0);
             observer.dead(old, self.space.take(old, count, bytes));
         }
@@ -119,16 +108,20 @@ impl Stream {
 
     /// The needed messages of a range are never going to be read: they give up their places, with their sizes unknown.
     pub(super) fn vacate(&mut self, seqs: RangeInclusive<u64>, observer: &mut impl Observer) {
-        let (first, last) = (*seqs.start(), self.placed.min(*seqs.end()));
+        for (segment, count) in self.needed_by_stretch(*seqs.start(), self.placed.min(*seqs.end())) {
+            observer.dead(segment, self.space.take(segment, count, 0));
+        }
+        let in_pieces = Vec::from_iter(self.pieces.range(seqs).map(|(seq, _)| *seq));
+        for piece in in_pieces.iter().filter_map(|seq| self.pieces.remove(seq)).flatten() {
+            observer.dead(piece.segment, self.space.take(piece.segment, 1, piece.bytes.into()));
+        }
+    }
+
+    /// The segment of each stretch with needed messages between two numbers, and how many those are.
+    fn needed_by_stretch(&self, first: u64, last: u64) -> Vec<(SegmentNo, u64)> {
         let stretches = self.index.stretches(first).take_while(|at| at.entry.first_seq <= last);
         let count = |at: &places::Stretch| self.needed_in(at.entry.first_seq.max(first)..=at.upto.min(last));
-        let mut left = Vec::from_iter(stretches.map(|at| (at.entry.position.segment(), count(&at), 0)));
-        let in_pieces = Vec::from_iter(self.pieces.range(seqs).map(|(seq, _)| *seq));
-        let pieces = in_pieces.iter().filter_map(|seq| self.pieces.remove(seq)).flatten();
-        left.extend(pieces.map(|piece| (piece.segment, 1, piece.bytes.into())));
-        for (segment, count, bytes) in left.into_iter().filter(|(_, count, _)| *count > 0) {
-            observer.dead(segment, self.space.take(segment, count, bytes));
-        }
+        stretches.map(|at| (at.entry.position.segment(), count(&at))).filter(|(_, count)| *count > 0).collect()
     }
 
     /// Gives up its share of a segment if no needed message lies there: one that a read has missed keeps it otherwise.

@@ -149,11 +149,7 @@ impl Stream {
             if early.is_empty() {
                 self.early = None;
             }
-            let subject = match &change {
-                Change::Account { subject, .. } => &subject[..],
-                _ => b"",
-            };
-            self.apply_recorded(change.map(|_| subject), observer);
+            self.apply_recorded(change.map(|subject| &subject[..]), observer);
         }
     }
 

@@ -63,6 +63,9 @@ struct Chunk {
 /// An entry's place: chunk, and place in it. Good until the index changes.
 type EntryPlace = (usize, usize);
 
+/// Where an entry goes that comes before all others.
+const START: EntryPlace = (0, 0);
+
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Index {
     chunks: VecDeque<Chunk>,
@@ -109,11 +112,10 @@ impl Index {
             }
             return false;
         }
-        let floor = self.last().map_or(Time::MIN, |entry| entry.first_time);
+        let floor = self.chunks.back().and_then(|chunk| chunk.entries.last()).map_or(Time::MIN, |it| it.first_time);
         let entry =
             IndexEntry { first_seq: run.first_seq, first_time: run.first_time.max(floor), position: run.position };
-        let end = self.end();
-        self.insert(end, entry, mask);
+        self.insert(self.end(), entry, mask);
         self.tail = Some(run.position);
         true
     }
@@ -121,7 +123,7 @@ impl Index {
     /// Goes on round the entries between the first and the last, and forgets those that cover nothing that `is_needed`.
     pub(crate) fn sweep(&mut self, is_needed: impl Fn(RangeInclusive<u64>) -> bool) {
         for _ in 0..SWEPT {
-            let place = self.next(self.place_of(self.swept).unwrap_or(self.start()));
+            let place = self.next(self.place_of(self.swept).unwrap_or(START));
             let Some((place, next)) = place.and_then(|place| Some((place, self.next(place)?))) else {
                 self.swept = 0;
                 return;
@@ -140,18 +142,13 @@ impl Index {
     pub(crate) fn moved(&mut self, run: &PlacedRun, grain: u32, is_needed: impl Fn(RangeInclusive<u64>) -> bool) {
         let (first, last) = (run.first_seq, run.last_seq);
         let Some(behind) = self.place_of(last) else { return };
-        let behind_entry = self.entry(behind);
-        let behind_mask = self.mask(behind);
-        let end = self.next(behind).map_or(u64::MAX, |next| self.entry(next).first_seq - 1);
+        let Stretch { entry: behind_entry, upto: end, mask: behind_mask } = self.stretch_at(behind);
         let was_tail = end == u64::MAX;
 
         // What the cut leaves of the old entry behind the run keeps its place, if there is anything.
         if last < end && is_needed(last + 1..=end) {
-            let rest = IndexEntry {
-                first_seq: last + 1,
-                first_time: run.last_time.max(behind_entry.first_time),
-                ..behind_entry
-            };
+            let first_time = run.last_time.max(behind_entry.first_time);
+            let rest = IndexEntry { first_seq: last + 1, first_time, ..behind_entry };
             let at = self.next(behind).unwrap_or_else(|| self.end());
             self.insert(at, rest, behind_mask);
         } else if was_tail {
@@ -189,10 +186,7 @@ impl Index {
         }
         let before = self.place_of(first);
         let floor = before.map_or(Time::MIN, |place| self.entry(place).first_time);
-        let at = match before {
-            Some(place) => self.next(place).unwrap_or_else(|| self.end()),
-            None => self.start(),
-        };
+        let at = before.map_or(START, |place| self.next(place).unwrap_or_else(|| self.end()));
         let entry = IndexEntry { first_seq: first, first_time: run.first_time.max(floor), position: run.position };
         self.insert(at, entry, mask);
         self.moving = Some((run.position, last));
@@ -225,7 +219,7 @@ impl Index {
 
     /// The stretch that covers `seq`; the first one if none does.
     pub(crate) fn stretch(&self, seq: u64) -> Option<Stretch> {
-        let place = self.place_of(seq).or_else(|| self.chunks.front().map(|_| (0, 0)))?;
+        let place = self.place_of(seq).or_else(|| self.chunks.front().map(|_| START))?;
         Some(self.stretch_at(place))
     }
 
@@ -236,31 +230,23 @@ impl Index {
             let entries = &self.chunks[chunk].entries;
             (chunk, entries.partition_point(|entry| entry.first_time < time) - 1)
         });
-        let place = place.or_else(|| self.chunks.front().map(|_| (0, 0)))?;
+        let place = place.or_else(|| self.chunks.front().map(|_| START))?;
         Some(self.stretch_at(place))
     }
 
     /// The stretches from the one that covers `seq` onwards.
     pub(crate) fn stretches(&self, seq: u64) -> impl Iterator<Item = Stretch> + '_ {
-        let mut place = self.place_of(seq).or_else(|| self.chunks.front().map(|_| (0, 0)));
-        std::iter::from_fn(move || {
-            let at = place?;
-            place = self.next(at);
-            Some(self.stretch_at(at))
-        })
+        let first = self.place_of(seq).or_else(|| self.chunks.front().map(|_| START));
+        std::iter::successors(first, |place| self.next(*place)).map(|place| self.stretch_at(place))
     }
 
     /// The stretches from the one that covers `seq` backwards.
     pub(crate) fn stretches_back(&self, seq: u64) -> impl Iterator<Item = Stretch> + '_ {
-        let mut place = self.place_of(seq);
-        std::iter::from_fn(move || {
-            let (chunk, at) = place?;
-            place = match at {
-                0 => chunk.checked_sub(1).map(|chunk| (chunk, self.chunks[chunk].entries.len() - 1)),
-                _ => Some((chunk, at - 1)),
-            };
-            Some(self.stretch_at((chunk, at)))
-        })
+        let previous = |&(chunk, at): &EntryPlace| match at {
+            0 => chunk.checked_sub(1).map(|chunk| (chunk, self.chunks[chunk].entries.len() - 1)),
+            _ => Some((chunk, at - 1)),
+        };
+        std::iter::successors(self.place_of(seq), previous).map(|place| self.stretch_at(place))
     }
 
     fn stretch_at(&self, place: EntryPlace) -> Stretch {
@@ -288,10 +274,6 @@ impl Index {
         }
     }
 
-    fn last(&self) -> Option<IndexEntry> {
-        self.chunks.back()?.entries.last().copied()
-    }
-
     fn next(&self, (chunk, at): EntryPlace) -> Option<EntryPlace> {
         if at + 1 < self.chunks[chunk].entries.len() {
             Some((chunk, at + 1))
@@ -300,17 +282,9 @@ impl Index {
         }
     }
 
-    /// Where an entry goes that comes before all others.
-    fn start(&self) -> EntryPlace {
-        (0, 0)
-    }
-
     /// Where an entry goes that comes behind all others.
     fn end(&self) -> EntryPlace {
-        match self.chunks.back() {
-            Some(last) => (self.chunks.len() - 1, last.entries.len()),
-            None => (0, 0),
-        }
+        self.chunks.back().map_or(START, |last| (self.chunks.len() - 1, last.entries.len()))
     }
 
     fn insert(&mut self, (mut chunk, mut at): EntryPlace, entry: IndexEntry, mask: u64) {
@@ -394,8 +368,7 @@ impl Index {
             }
             let position = Position::from_bits(reader.number()?).ok_or(Flaw("place in the index"))?;
             let mask = if index.is_masked { u64::from_le_bytes(reader.array()?) } else { ANY };
-            let end = index.end();
-            index.insert(end, IndexEntry { first_seq, first_time, position }, mask);
+            index.insert(index.end(), IndexEntry { first_seq, first_time, position }, mask);
             before = (first_seq, first_time);
         }
         Ok(index)

@@ -207,19 +207,7 @@ impl Seqs {
         if !self.contains(seq) {
             return seq;
         }
-        // `known` is the end of a stretch that is there; doubled while it holds, then halved down.
-        let (mut known, mut step) = (seq, 1_u64);
-        while self.holds(known + 1..=known + step) {
-            known += step;
-            step *= 2;
-        }
-        while step > 1 {
-            step /= 2;
-            if self.holds(known + 1..=known + step) {
-                known += step;
-            }
-        }
-        known + 1
+        seq + 1 + gallop(|known, step| self.holds(seq + known + 1..=seq + known + step))
     }
 
     /// The greatest that is not there, up to `seq`; zero if all are.
@@ -227,18 +215,7 @@ impl Seqs {
         if !self.contains(seq) {
             return seq;
         }
-        let (mut known, mut step) = (seq, 1_u64);
-        while step < known && self.holds(known - step..=known - 1) {
-            known -= step;
-            step *= 2;
-        }
-        while step > 1 {
-            step /= 2;
-            if step < known && self.holds(known - step..=known - 1) {
-                known -= step;
-            }
-        }
-        known - 1
+        seq - 1 - gallop(|known, step| known + step < seq && self.holds(seq - known - step..=seq - known - 1))
     }
 
     fn holds(&self, range: RangeInclusive<u64>) -> bool {
@@ -298,6 +275,23 @@ impl Seqs {
         }
         Ok(seqs)
     }
+}
+
+/// The length of a stretch. `goes_on` says whether it has `step` more numbers beyond the `known` ones: the step is doubled
+/// while that holds, then halved down.
+fn gallop(goes_on: impl Fn(u64, u64) -> bool) -> u64 {
+    let (mut known, mut step) = (0, 1);
+    while goes_on(known, step) {
+        known += step;
+        step *= 2;
+    }
+    while step > 1 {
+        step /= 2;
+        if goes_on(known, step) {
+            known += step;
+        }
+    }
+    known
 }
 
 fn high(seq: u64) -> u32 {
