@@ -5,11 +5,12 @@
 //! with 100,000 subscribers on one subject. Cost per further target: its size in a vector; 20 to 50 bytes more in
 //! a set.
 
+use std::borrow::Borrow;
 use std::hash::Hash;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
-use indexmap::{IndexMap, IndexSet};
+use indexmap::IndexMap;
 
 use super::matched::Matches;
 use crate::base::compact::First as _;
@@ -29,20 +30,18 @@ pub(super) enum Subs<T> {
 /// At least two plain targets, or a queue group.
 pub(super) struct Lists<T> {
     plain: Targets<T>,
-    groups: Groups<T>,
+    /// The queue groups by name, none of them empty.
+    groups: SmallMap<Arc<[u8]>, Targets<T>>,
+}
+
+/// A map that is searched while it is small. `Many` has at least [`MANY_MIN`] entries.
+enum SmallMap<K, V> {
+    Few(Vec<(K, V)>),
+    Many(Box<IndexMap<K, V, RandomState>>),
 }
 
 /// A set of targets.
-enum Targets<T> {
-    Few(Vec<T>),
-    Many(Box<IndexSet<T, RandomState>>),
-}
-
-/// The queue groups of one pattern, none of them empty.
-enum Groups<T> {
-    Few(Vec<(Arc<[u8]>, Targets<T>)>),
-    Many(Box<IndexMap<Arc<[u8]>, Targets<T>, RandomState>>),
-}
+type Targets<T> = SmallMap<T, ()>;
 
 /// What a removal changed.
 #[derive(PartialEq)]
@@ -68,7 +67,7 @@ impl<T: Copy + Eq + Hash> Subs<T> {
                 true
             }
             Self::One(there) if *there == target => false,
-            Self::One(_) | Self::Many(_) => self.lists_mut().plain.insert(target),
+            Self::One(_) | Self::Many(_) => self.lists_mut().plain.insert(target, ()),
         }
     }
 
@@ -76,55 +75,25 @@ impl<T: Copy + Eq + Hash> Subs<T> {
     pub(super) fn insert_queue(&mut self, name: &[u8], target: T, intern: impl FnOnce() -> Arc<[u8]>) -> bool {
         let groups = &mut self.lists_mut().groups;
         if let Some(members) = groups.get_mut(name) {
-            return members.insert(target);
+            return members.insert(target, ());
         }
-        groups.insert(intern(), target);
-        true
+        if let SmallMap::Few(list) = groups {
+            list.reserve_first();
+        }
+        groups.insert(intern(), Targets::Few(vec![(target, ())]))
     }
 
     pub(super) fn remove(&mut self, queue: Option<&[u8]>, target: T) -> Left {
-        match queue {
-            Some(name) => self.remove_queue(name, target),
-            None if self.remove_plain(target) => Left::Target,
-            None => Left::Nothing,
-        }
-    }
-
-    /// Returns whether the target was there.
-    fn remove_plain(&mut self, target: T) -> bool {
-        match self {
-            Self::None => false,
-            Self::One(there) => {
-                let found = *there == target;
-                if found {
-                    *self = Self::None;
-                }
-                found
+        let left = match self {
+            Self::One(there) if queue.is_none() && *there == target => {
+                *self = Self::None;
+                return Left::Target;
             }
-            Self::Many(lists) => {
-                let found = lists.plain.remove(target);
-                self.simplify();
-                found
-            }
-        }
-    }
-
-    fn remove_queue(&mut self, name: &[u8], target: T) -> Left {
-        let Self::Many(lists) = self else {
-            return Left::Nothing;
+            Self::None | Self::One(_) => return Left::Nothing,
+            Self::Many(lists) => lists.remove(queue, target).unwrap_or(Left::Nothing),
         };
-        let Some(members) = lists.groups.get_mut(name) else {
-            return Left::Nothing;
-        };
-        if !members.remove(target) {
-            return Left::Nothing;
-        }
-        if !members.is_empty() {
-            return Left::Target;
-        }
-        lists.groups.remove(name);
         self.simplify();
-        Left::LastOfGroup
+        left
     }
 
     /// Appends everything to `out`.
@@ -135,9 +104,7 @@ impl<T: Copy + Eq + Hash> Subs<T> {
             Self::Many(lists) => {
                 lists.plain.append_to(&mut out.plain);
                 let earlier = out.queues.len();
-                lists.groups.for_each(|name, members| {
-                    members.append_to(out.members_mut(name, earlier));
-                });
+                lists.groups.for_each(|name, members| members.append_to(out.members_mut(name, earlier)));
             }
         }
     }
@@ -147,10 +114,8 @@ impl<T: Copy + Eq + Hash> Subs<T> {
             Self::None => {}
             Self::One(target) => f(None, *target),
             Self::Many(lists) => {
-                lists.plain.for_each(|target| f(None, target));
-                lists.groups.for_each(|name, members| {
-                    members.for_each(|target| f(Some(name), target));
-                });
+                lists.plain.for_each(|target, ()| f(None, *target));
+                lists.groups.for_each(|name, members| members.for_each(|target, ()| f(Some(name), *target)));
             }
         }
     }
@@ -158,9 +123,9 @@ impl<T: Copy + Eq + Hash> Subs<T> {
     /// Turns whatever is here into lists.
     fn lists_mut(&mut self) -> &mut Lists<T> {
         if !matches!(self, Self::Many(_)) {
-            let mut lists = Box::new(Lists { plain: Targets::Few(Vec::new()), groups: Groups::Few(Vec::new()) });
+            let mut lists = Box::new(Lists { plain: Targets::Few(Vec::new()), groups: SmallMap::Few(Vec::new()) });
             if let Self::One(target) = self {
-                lists.plain.insert(*target);
+                lists.plain.insert(*target, ());
             }
             *self = Self::Many(lists);
         }
@@ -172,145 +137,85 @@ impl<T: Copy + Eq + Hash> Subs<T> {
 
     /// Drops lists that hold no more than one plain target.
     fn simplify(&mut self) {
-        let Self::Many(lists) = self else {
-            return;
-        };
-        if !lists.groups.is_empty() || lists.plain.len() > 1 {
-            return;
+        if let Self::Many(lists) = self
+            && let Targets::Few(plain) = &lists.plain
+            && plain.len() <= 1
+            && lists.groups.is_empty()
+        {
+            *self = plain.first().map_or(Self::None, |(target, ())| Self::One(*target));
         }
-        *self = match lists.plain.first() {
-            Some(target) => Self::One(target),
-            None => Self::None,
-        };
     }
 }
 
-impl<T: Copy + Eq + Hash> Targets<T> {
-    fn len(&self) -> usize {
-        match self {
-            Self::Few(list) => list.len(),
-            Self::Many(set) => set.len(),
-        }
+impl<T: Copy + Eq + Hash> Lists<T> {
+    fn remove(&mut self, queue: Option<&[u8]>, target: T) -> Option<Left> {
+        let Some(name) = queue else { return self.plain.remove(&target).map(|()| Left::Target) };
+        let members = self.groups.get_mut(name)?;
+        members.remove(&target)?;
+        if members.is_empty() { self.groups.remove(name).map(|_| Left::LastOfGroup) } else { Some(Left::Target) }
     }
+}
 
-    fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    fn first(&self) -> Option<T> {
-        match self {
-            Self::Few(list) => list.first().copied(),
-            Self::Many(set) => set.first().copied(),
-        }
-    }
-
+impl<T: Copy> Targets<T> {
     fn append_to(&self, out: &mut Vec<T>) {
         match self {
-            Self::Few(list) => out.extend_from_slice(list),
-            Self::Many(set) => out.extend(set.iter().copied()),
+            Self::Few(list) => out.extend(list.iter().map(|(target, ())| *target)),
+            Self::Many(map) => out.extend(map.keys().copied()),
         }
-    }
-
-    fn for_each(&self, f: impl FnMut(T)) {
-        match self {
-            Self::Few(list) => list.iter().copied().for_each(f),
-            Self::Many(set) => set.iter().copied().for_each(f),
-        }
-    }
-
-    fn insert(&mut self, target: T) -> bool {
-        match self {
-            Self::Few(list) if list.contains(&target) => false,
-            Self::Few(list) if list.len() < FEW_MAX => {
-                list.push(target);
-                true
-            }
-            Self::Few(list) => {
-                let set = list.iter().copied().chain([target]).collect();
-                *self = Self::Many(Box::new(set));
-                true
-            }
-            Self::Many(set) => set.insert(target),
-        }
-    }
-
-    fn remove(&mut self, target: T) -> bool {
-        let found = match self {
-            Self::Few(list) => match list.iter().position(|there| *there == target) {
-                Some(index) => {
-                    list.swap_remove(index);
-                    true
-                }
-                None => false,
-            },
-            Self::Many(set) => set.swap_remove(&target),
-        };
-        if let Self::Many(set) = self {
-            if set.len() < MANY_MIN {
-                *self = Self::Few(set.iter().copied().collect());
-            } else if set.len() < set.capacity() / 4 {
-                set.shrink_to(set.len() * 2);
-            }
-        }
-        found
     }
 }
 
-impl<T: Copy + Eq + Hash> Groups<T> {
+impl<K: Eq + Hash, V> SmallMap<K, V> {
     fn is_empty(&self) -> bool {
+        matches!(self, Self::Few(list) if list.is_empty())
+    }
+
+    fn get_mut<Q: Eq + Hash + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
         match self {
-            Self::Few(list) => list.is_empty(),
-            Self::Many(map) => map.is_empty(),
+            Self::Few(list) => list.iter_mut().find(|(there, _)| K::borrow(there) == key).map(|(_, value)| value),
+            Self::Many(map) => map.get_mut(key),
         }
     }
 
-    fn get_mut(&mut self, name: &[u8]) -> Option<&mut Targets<T>> {
+    /// Returns whether the key is new.
+    fn insert(&mut self, key: K, value: V) -> bool {
         match self {
-            Self::Few(list) => list.iter_mut().find(|(there, _)| **there == *name).map(|(_, members)| members),
-            Self::Many(map) => map.get_mut(name),
+            Self::Few(list) if list.iter().any(|(there, _)| *there == key) => return false,
+            Self::Few(list) if list.len() < FEW_MAX => list.push((key, value)),
+            Self::Few(list) => *self = Self::Many(Box::new(list.drain(..).chain([(key, value)]).collect())),
+            Self::Many(map) => return map.insert(key, value).is_none(),
         }
+        true
     }
 
-    /// Adds a group, which must be new here.
-    fn insert(&mut self, name: Arc<[u8]>, target: T) {
-        let members = Targets::Few(vec![target]);
+    fn remove<Q: Eq + Hash + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
         match self {
-            Self::Few(list) if list.len() < FEW_MAX => {
-                list.reserve_first();
-                list.push((name, members));
-            }
             Self::Few(list) => {
-                let map = list.drain(..).chain([(name, members)]).collect();
-                *self = Self::Many(Box::new(map));
+                let index = list.iter().position(|(there, _)| K::borrow(there) == key)?;
+                Some(list.swap_remove(index).1)
             }
             Self::Many(map) => {
-                map.insert(name, members);
-            }
-        }
-    }
-
-    fn remove(&mut self, name: &[u8]) {
-        match self {
-            Self::Few(list) => {
-                if let Some(index) = list.iter().position(|(there, _)| **there == *name) {
-                    list.swap_remove(index);
+                let value = map.swap_remove(key);
+                if map.len() < MANY_MIN {
+                    *self = Self::Few(map.drain(..).collect());
+                } else if map.len() < map.capacity() / 4 {
+                    map.shrink_to(map.len() * 2);
                 }
-            }
-            Self::Many(map) => _ = map.swap_remove(name),
-        }
-        if let Self::Many(map) = self {
-            if map.len() < MANY_MIN {
-                *self = Self::Few(map.drain(..).collect());
-            } else if map.len() < map.capacity() / 4 {
-                map.shrink_to(map.len() * 2);
+                value
             }
         }
     }
 
-    fn for_each(&self, mut f: impl FnMut(&Arc<[u8]>, &Targets<T>)) {
+    fn for_each(&self, mut f: impl FnMut(&K, &V)) {
         match self {
-            Self::Few(list) => list.iter().for_each(|(name, members)| f(name, members)),
-            Self::Many(map) => map.iter().for_each(|(name, members)| f(name, members)),
+            Self::Few(list) => list.iter().for_each(|(key, value)| f(key, value)),
+            Self::Many(map) => map.iter().for_each(|(key, value)| f(key, value)),
         }
     }
 }
