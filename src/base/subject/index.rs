@@ -36,25 +36,22 @@ use super::{has_wildcard, is_valid_subscription};
 ///
 /// Patterns must be valid (see [`is_valid_subscription`]): the caller has refused others to its client.
 pub struct Index<T> {
-    literals: Table<Literal<T>>,
+    /// The subscribed subjects without wildcards.
+    literals: Table<Keyed<Box<[u8]>, Subs<T>>>,
     wildcards: Trie<T>,
     names: Table<Name>,
     len: usize,
     hasher: RandomState,
 }
 
-/// A subscribed subject without wildcards.
-struct Literal<T> {
-    hash: u64,
-    subject: Box<[u8]>,
-    subs: Subs<T>,
-}
+/// A queue name, shared by the groups of all patterns, and how many those are.
+type Name = Keyed<Arc<[u8]>, u32>;
 
-/// A queue name, shared by the groups of all patterns.
-struct Name {
+/// An entry of a table whose keys are bytes.
+struct Keyed<K, V> {
     hash: u64,
-    name: Arc<[u8]>,
-    group_count: u32,
+    key: K,
+    value: V,
 }
 
 impl<T: Copy + Eq + Hash> Index<T> {
@@ -78,12 +75,8 @@ impl<T: Copy + Eq + Hash> Index<T> {
             wildcards.subs_mut(place)
         } else {
             let hash = hash_of(pattern, hasher);
-            let literal = literals.find_or_insert(
-                hash,
-                |literal| literal.is(hash, pattern),
-                || Literal { hash, subject: pattern.into(), subs: Subs::None },
-            );
-            &mut literal.subs
+            let new = || Keyed { hash, key: pattern.into(), value: Subs::None };
+            &mut literals.find_or_insert(hash, |literal| literal.is(hash, pattern), new).value
         };
         let is_new = match queue {
             None => subs.insert_plain(target),
@@ -125,7 +118,7 @@ impl<T: Copy + Eq + Hash> Index<T> {
     pub(crate) fn literal_matches(&self, subject: &[u8], out: &mut Matches<T>) {
         let hash = hash_of(subject, &self.hasher);
         if let Some(literal) = self.literals.find(hash, |literal| literal.is(hash, subject)) {
-            literal.subs.collect(out);
+            literal.value.collect(out);
         }
     }
 
@@ -143,7 +136,7 @@ impl<T: Copy + Eq + Hash> Index<T> {
     /// Calls `f` with pattern, queue name and target of every subscription, in no particular order.
     pub(crate) fn for_each(&self, mut f: impl FnMut(&[u8], Option<&[u8]>, T)) {
         for literal in self.literals.iter() {
-            literal.subs.for_each(|queue, target| f(&literal.subject, queue, target));
+            literal.value.for_each(|queue, target| f(&literal.key, queue, target));
         }
         self.wildcards.for_each(f);
     }
@@ -154,7 +147,7 @@ impl<T: Copy + Eq + Hash> Index<T> {
         if !self.literals.is_empty() {
             let hash = hash_of(subject, &self.hasher);
             if let Some(literal) = self.literals.find(hash, |literal| literal.is(hash, subject)) {
-                visit(&literal.subs);
+                visit(&literal.value);
             }
         }
         self.wildcards.walk(subject, &self.hasher, visit)
@@ -165,8 +158,8 @@ impl<T: Copy + Eq + Hash> Index<T> {
         let Some(literal) = self.literals.find_mut(hash, |literal| literal.is(hash, pattern)) else {
             return Left::Nothing;
         };
-        let left = literal.subs.remove(queue, target);
-        if literal.subs.is_empty() {
+        let left = literal.value.remove(queue, target);
+        if literal.value.is_empty() {
             self.literals.remove(hash, |literal| literal.is(hash, pattern));
         }
         left
@@ -189,8 +182,8 @@ impl<T: Copy + Eq + Hash> Index<T> {
         let hash = hash_of(name, &self.hasher);
         let interned = self.names.find_mut(hash, |there| there.is(hash, name));
         let interned = interned.expect("the name of every group is interned");
-        interned.group_count -= 1;
-        if interned.group_count == 0 {
+        interned.value -= 1;
+        if interned.value == 0 {
             self.names.remove(hash, |there| there.is(hash, name));
         }
     }
@@ -212,30 +205,18 @@ impl<T> fmt::Debug for Index<T> {
 fn intern(names: &mut Table<Name>, name: &[u8], hasher: &RandomState) -> Arc<[u8]> {
     let hash = hash_of(name, hasher);
     let interned =
-        names.find_or_insert(hash, |there| there.is(hash, name), || Name { hash, name: name.into(), group_count: 0 });
-    interned.group_count += 1;
-    Arc::clone(&interned.name)
+        names.find_or_insert(hash, |there| there.is(hash, name), || Name { hash, key: name.into(), value: 0 });
+    interned.value += 1;
+    Arc::clone(&interned.key)
 }
 
-impl<T> Literal<T> {
-    fn is(&self, hash: u64, subject: &[u8]) -> bool {
-        self.hash == hash && *self.subject == *subject
+impl<K: AsRef<[u8]>, V> Keyed<K, V> {
+    fn is(&self, hash: u64, key: &[u8]) -> bool {
+        self.hash == hash && self.key.as_ref() == key
     }
 }
 
-impl<T> Hashed for Literal<T> {
-    fn hash(&self) -> u64 {
-        self.hash
-    }
-}
-
-impl Name {
-    fn is(&self, hash: u64, name: &[u8]) -> bool {
-        self.hash == hash && *self.name == *name
-    }
-}
-
-impl Hashed for Name {
+impl<K, V> Hashed for Keyed<K, V> {
     fn hash(&self) -> u64 {
         self.hash
     }
