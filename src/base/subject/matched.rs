@@ -65,14 +65,11 @@ impl<T> Matches<T> {
     /// The members of the group `name`. The names that one pattern contributes are distinct, so only the first
     /// `earlier` groups, from patterns before it, may be the same group.
     pub(super) fn members_mut(&mut self, name: &Arc<[u8]>, earlier: usize) -> &mut Vec<T> {
-        let index = match self.position(name, earlier) {
-            Some(index) => index,
-            None => {
-                let members = self.spare.pop().unwrap_or_default();
-                self.queues.push(QueueMatch { name: Arc::clone(name), members });
-                self.queues.len() - 1
-            }
-        };
+        let index = self.position(name, earlier).unwrap_or_else(|| {
+            let members = self.spare.pop().unwrap_or_default();
+            self.queues.push(QueueMatch { name: Arc::clone(name), members });
+            self.queues.len() - 1
+        });
         &mut self.queues[index].members
     }
 

@@ -112,13 +112,7 @@ pub(crate) fn selects(filter: &[u8], subject: &[u8]) -> bool {
 
 /// The part of a pattern before its first wildcard token.
 pub(crate) fn literal_prefix(filter: &[u8]) -> &[u8] {
-    let mut length = 0;
-    for token in tokens(filter) {
-        if token == b"*" || token == b">" {
-            break;
-        }
-        length += token.len() + 1;
-    }
+    let length: usize = tokens(filter).take_while(|token| !is_wildcard(token)).map(|token| token.len() + 1).sum();
     &filter[..length.min(filter.len())]
 }
 
@@ -169,22 +163,15 @@ pub(crate) fn intersection(a: &[u8], b: &[u8]) -> Option<Vec<u8>> {
     let mut both: Vec<&[u8]> = Vec::new();
     loop {
         match (left.next(), right.next()) {
-            (None, None) => return Some(both.join(&b'.')),
-            (Some(REST), Some(token)) => {
-                both.push(token);
-                both.extend(right.by_ref());
-                return Some(both.join(&b'.'));
-            }
-            (Some(token), Some(REST)) => {
-                both.push(token);
-                both.extend(left.by_ref());
-                return Some(both.join(&b'.'));
-            }
+            (None, None) => break,
+            (Some(REST), Some(token)) => break both.extend([token].into_iter().chain(right)),
+            (Some(token), Some(REST)) => break both.extend([token].into_iter().chain(left)),
             (Some(ONE), Some(token)) | (Some(token), Some(ONE)) => both.push(token),
             (Some(name), Some(token)) if name == token => both.push(name),
             _ => return None,
         }
     }
+    Some(both.join(&SEPARATOR))
 }
 
 /// See [`tokens`].

@@ -121,13 +121,8 @@ impl<T: Copy + Eq + Hash> Trie<T> {
                     None
                 }
             };
-            match next {
-                Some(child) => id = child,
-                None => match waiting.pop() {
-                    Some(branch) => (id, depth) = branch,
-                    None => return,
-                },
-            }
+            let Some(branch) = next.map(|child| (child, depth)).or_else(|| waiting.pop()) else { return };
+            (id, depth) = branch;
         }
     }
 
@@ -139,9 +134,7 @@ impl<T: Copy + Eq + Hash> Trie<T> {
         for bytes in tokens(pattern) {
             let node = &self.nodes[id.index()];
             match bytes {
-                REST => {
-                    return Some(PatternPlace { node: id, ends_with_rest: true });
-                }
+                REST => return Some(PatternPlace { node: id, ends_with_rest: true }),
                 ONE if node.star == ROOT => return None,
                 ONE => id = node.star,
                 _ => id = self.named(id, node, &Token { bytes, hash: hash_of(bytes, hasher) })?,
@@ -157,9 +150,7 @@ impl<T: Copy + Eq + Hash> Trie<T> {
         let mut id = ROOT;
         for bytes in tokens(pattern) {
             id = match bytes {
-                REST => {
-                    return PatternPlace { node: id, ends_with_rest: true };
-                }
+                REST => return PatternPlace { node: id, ends_with_rest: true },
                 ONE => self.star_or_insert(id),
                 _ => self.named_or_insert(id, bytes, hasher),
             };
@@ -216,12 +207,8 @@ impl<T: Copy + Eq + Hash> Trie<T> {
 
     /// Writes the tokens from the root to `id`.
     fn write_path(&self, id: NodeId, pattern: &mut Vec<u8>) {
-        let mut ids: SmallVec<[NodeId; TOKENS_INLINE]> = SmallVec::new();
-        let mut next = id;
-        while next != ROOT {
-            ids.push(next);
-            next = self.nodes[next.index()].parent;
-        }
+        let upwards = std::iter::successors(Some(id), |id| Some(self.nodes[id.index()].parent));
+        let ids: SmallVec<[NodeId; TOKENS_INLINE]> = upwards.take_while(|id| *id != ROOT).collect();
         pattern.clear();
         for (depth, id) in ids.iter().rev().enumerate() {
             if depth > 0 {
@@ -238,7 +225,8 @@ impl<T: Copy + Eq + Hash> Trie<T> {
             return None;
         }
         let hash = edge_hash(id, token.hash);
-        let edge = self.edges.find(hash, |edge| edge.leads(hash, id, token.bytes, &self.nodes))?;
+        let is_named = |child: &Node<T>| child.parent == id && *child.token == *token.bytes;
+        let edge = self.edges.find(hash, |edge| edge.hash == hash && is_named(&self.nodes[edge.child.index()]))?;
         Some(edge.child)
     }
 
@@ -292,16 +280,6 @@ impl NodeId {
 
     fn index(self) -> usize {
         self.0 as usize
-    }
-}
-
-impl Edge {
-    /// Whether this is the edge from `parent` by the token `bytes`, whose hash is `hash`.
-    fn leads<T>(&self, hash: u64, parent: NodeId, bytes: &[u8], nodes: &Arena<Node<T>>) -> bool {
-        self.hash == hash && {
-            let child = &nodes[self.child.index()];
-            child.parent == parent && *child.token == *bytes
-        }
     }
 }
 
