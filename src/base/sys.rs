@@ -14,13 +14,14 @@ use io_uring::IoUring;
 
 /// The process resource limits that matter to a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u32)]
 pub(crate) enum Resource {
     /// Memory that may be locked or registered with io_uring.
-    LockedMemory,
+    LockedMemory = libc::RLIMIT_MEMLOCK,
     /// Open files, sockets included.
-    OpenFiles,
+    OpenFiles = libc::RLIMIT_NOFILE,
     /// Bytes that a file may have when it is written to.
-    FileSize,
+    FileSize = libc::RLIMIT_FSIZE,
 }
 
 /// A soft and a hard limit; [`UNLIMITED`] stands for none.
@@ -33,21 +34,11 @@ pub(crate) struct Limit {
 /// No limit.
 pub(crate) const UNLIMITED: u64 = libc::RLIM_INFINITY;
 
-impl Resource {
-    fn raw(self) -> libc::__rlimit_resource_t {
-        match self {
-            Self::LockedMemory => libc::RLIMIT_MEMLOCK,
-            Self::OpenFiles => libc::RLIMIT_NOFILE,
-            Self::FileSize => libc::RLIMIT_FSIZE,
-        }
-    }
-}
-
 /// The limits in force.
 pub(crate) fn limit(resource: Resource) -> io::Result<Limit> {
     let mut raw = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `raw` is a live, writable rlimit, which is all that getrlimit writes to.
-    let code = unsafe { libc::getrlimit(resource.raw(), &mut raw) };
+    let code = unsafe { libc::getrlimit(resource as u32, &mut raw) };
     outcome(code.into())?;
     Ok(Limit { soft: raw.rlim_cur, hard: raw.rlim_max })
 }
@@ -56,7 +47,7 @@ pub(crate) fn limit(resource: Resource) -> io::Result<Limit> {
 pub(crate) fn set_limit(resource: Resource, limit: Limit) -> io::Result<()> {
     let raw = libc::rlimit { rlim_cur: limit.soft, rlim_max: limit.hard };
     // SAFETY: `raw` is a live, initialised rlimit, which setrlimit only reads.
-    let code = unsafe { libc::setrlimit(resource.raw(), &raw) };
+    let code = unsafe { libc::setrlimit(resource as u32, &raw) };
     outcome(code.into()).map(drop)
 }
 
@@ -120,10 +111,7 @@ impl Drop for LockTrial {
 
 /// The processors this process may run on, ascending; processor 0 if the kernel does not say.
 pub(crate) fn allowed_processors() -> Vec<usize> {
-    match affinity() {
-        Ok(cpus) if !cpus.is_empty() => cpus,
-        _ => vec![0],
-    }
+    affinity().ok().filter(|cpus| !cpus.is_empty()).unwrap_or_else(|| vec![0])
 }
 
 fn affinity() -> io::Result<Vec<usize>> {
@@ -143,9 +131,12 @@ fn affinity_mask() -> io::Result<libc::cpu_set_t> {
 
 /// Binds the calling thread to the processors that it has already.
 pub(crate) fn keep_affinity() -> io::Result<()> {
-    let set = affinity_mask()?;
+    set_affinity(&affinity_mask()?)
+}
+
+fn set_affinity(set: &libc::cpu_set_t) -> io::Result<()> {
     // SAFETY: `set` is live and its true size is passed along; the call only reads it.
-    let code = unsafe { libc::sched_setaffinity(0, mem::size_of::<libc::cpu_set_t>(), &set) };
+    let code = unsafe { libc::sched_setaffinity(0, mem::size_of::<libc::cpu_set_t>(), set) };
     outcome(code.into()).map(drop)
 }
 
@@ -197,9 +188,7 @@ pub(crate) fn pin(cpu: usize) -> io::Result<()> {
     }
     // SAFETY: CPU_SET writes one bit of `set`, whose number of bits is CPU_SETSIZE.
     unsafe { libc::CPU_SET(cpu, &mut set) };
-    // SAFETY: `set` is live, only read, and its true size is passed along.
-    let code = unsafe { libc::sched_setaffinity(0, mem::size_of::<libc::cpu_set_t>(), &set) };
-    outcome(code.into()).map(drop)
+    set_affinity(&set)
 }
 
 /// The kernel's release, such as `6.1.0-13-amd64`.
