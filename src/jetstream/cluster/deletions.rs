@@ -2,7 +2,7 @@
 //!
 //! A server that has not heard of the deletion still acknowledges publishes. Within that time they race with the deletion, and go with
 //! the stream. None of them can be meant for a successor, since a request that would make one waits undecided at a
-//! [barrier](crate::jetstream::update_barriers). What a server stores later, it sets aside.
+//! [barrier](crate::jetstream::update_barriers). A server that hears too late sets aside what it has stored.
 
 use super::directory::StreamRecord;
 use super::leader::Draft;
@@ -20,6 +20,8 @@ use crate::jetstream::update_barriers::BarrierId;
 
 /// How long a deletion waits for a server that seems to be online.
 pub(super) const DELETE_NS: i64 = 1_500_000_000;
+/// A server that hears of a deletion later than this has missed it. The rest of the wait allows for its clock and for a busy home.
+const LATE_NS: i64 = 1_000_000_000;
 const SUBJECTS_MAX: usize = 8;
 const SUBJECT_BYTES_MAX: usize = 128;
 
@@ -64,8 +66,13 @@ pub(super) fn awaited_servers(
 pub(super) fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) -> Option<Time> {
     let missed = match record {
         StreamRecord::Tombstone { absent, deleted_at, .. } if absent.contains(&me) => *deleted_at,
-        StreamRecord::Tombstone { deleted_at, .. } => {
-            deleted_at.map(|at| at + DELETE_NS).filter(|end| *end <= context.now.time())
+        StreamRecord::Tombstone { servers, deleted_at, .. } => {
+            // Any other is as a rule a slow follower, with what its leader stored before the deletion was committed.
+            let membership = &context.server.membership;
+            let has_far_voters = membership.elsewhere.iter().any(|(_, cluster)| !membership.edges.contains(cluster));
+            let may_serve_apart = servers.len() == 1 || has_far_voters;
+            let missed = deleted_at.filter(|at| *at + LATE_NS < context.now.time());
+            missed.map(|at| if may_serve_apart { at } else { at + DELETE_NS })
         }
         StreamRecord::Assigned { .. } => None,
     };
