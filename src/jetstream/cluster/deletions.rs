@@ -4,16 +4,21 @@
 //! the stream. None of them can be meant for a successor, since a request that would make one waits undecided at a
 //! [barrier](crate::jetstream::update_barriers). A server that hears too late sets aside what it has stored.
 
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+
 use super::directory::StreamRecord;
 use super::leader::Draft;
 use super::peers::Peers;
 use super::pending_requests::{PendingRequest, Purpose};
-use super::{Cluster, MetaContext};
+use super::{Assignment, Cluster, MetaContext};
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
-use crate::base::subject::overlaps;
-use crate::jetstream::api::config::stream::StreamConfig;
+use crate::base::subject::{OverlapSet, is_valid_subscription};
+use crate::base::work;
 use crate::jetstream::api::document;
+use crate::jetstream::api::limits::COMPARISONS_MAX;
+use crate::jetstream::api::requests::RestoreRequest;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::home::Request;
 use crate::jetstream::update_barriers::BarrierId;
@@ -22,31 +27,30 @@ use crate::jetstream::update_barriers::BarrierId;
 pub(super) const DELETE_NS: i64 = 1_500_000_000;
 /// A server that hears of a deletion later than this has missed it. The rest of the wait allows for its clock and for a busy home.
 const LATE_NS: i64 = 1_000_000_000;
-const SUBJECTS_MAX: usize = 8;
-const SUBJECT_BYTES_MAX: usize = 128;
 
-/// The subjects of a stream. `None` stands for all, where they are unknown or too many to keep and compare.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ReservedSubjects(Option<Vec<String>>);
+/// The subjects of the streams that this meta leader has deleted lately, by time and number.
+#[derive(Debug, Default)]
+pub(super) struct ReservedSubjects(BTreeMap<(Time, u64), Vec<String>>);
 
 impl ReservedSubjects {
-    pub(super) fn new(subjects: &[String]) -> Self {
-        let are_few = subjects.len() <= SUBJECTS_MAX && subjects.iter().all(|it| it.len() <= SUBJECT_BYTES_MAX);
-        Self(are_few.then(|| subjects.to_vec()))
+    pub(super) fn add(&mut self, now: Time, deleted: &Assignment) {
+        self.0 = self.0.split_off(&(now - DELETE_NS, 0));
+        self.0.insert((now, deleted.number), deleted.config.subjects.clone());
     }
+}
 
-    fn of_request(name: &str, request: &Request<'_>) -> Self {
-        match document::read_only::<StreamConfig>(request.passed.payload, "subjects") {
-            _ if matches!(request.call, Call::RestoreStream(_)) => Self(None),
-            Some(config) if !config.subjects.is_empty() => Self::new(&config.subjects),
-            _ => Self::new(&[name.to_owned()]),
+/// The subjects that a request would give its stream.
+fn wanted_subjects(name: &str, request: &Request<'_>) -> OverlapSet {
+    let config = match request.call {
+        Call::RestoreStream(_) => {
+            document::read(request.passed.payload, false).ok().map(|it: RestoreRequest| it.config)
         }
-    }
-
-    fn overlap(&self, other: &Self) -> bool {
-        let Some((own, others)) = self.0.as_ref().zip(other.0.as_ref()) else { return true };
-        own.iter().any(|a| others.iter().any(|b| overlaps(a.as_bytes(), b.as_bytes())))
-    }
+        _ => document::read_only(request.passed.payload, "subjects"),
+    };
+    let named = config.map(|it| it.subjects).filter(|it| !it.is_empty()).unwrap_or_else(|| vec![name.to_owned()]);
+    let mut subjects = OverlapSet::default();
+    named.iter().map(String::as_bytes).filter(|it| is_valid_subscription(it)).for_each(|it| subjects.insert(it));
+    subjects
 }
 
 /// The servers that a deletion waits for. One that its tombstone does not call absent counts on the whole wait, even if its link is lost.
@@ -87,14 +91,21 @@ impl Cluster {
             return None;
         };
         let draft = &self.leader.as_ref()?.draft;
-        let asked = std::cell::LazyCell::new(|| ReservedSubjects::of_request(wanted, request));
+        let (asked, mut steps) = (LazyCell::new(|| wanted_subjects(wanted, request)), COMPARISONS_MAX);
         // The clock of the last meta leader may have been ahead.
         let mut recent = draft.directory.deleted_between(account, now - DELETE_NS, now + DELETE_NS);
-        let (number, _) = recent.find(|(number, record)| {
-            matches!(record, StreamRecord::Tombstone { name, subjects, .. } if name == wanted || subjects.overlap(&asked))
-                && awaited_servers(&self.peers, draft, *number, record).next().is_some()
-        })?;
-        Some(number)
+        let found = recent.find(|&(number, record)| {
+            let StreamRecord::Tombstone { name, deleted_at: Some(at), .. } = record else { return false };
+            // Subjects that another leader has deleted, or too many, count as overlapping.
+            let overlap = |subjects: &Vec<String>| {
+                steps = steps.saturating_sub(subjects.len());
+                subjects.iter().any(|it| asked.overlaps_within(it.as_bytes(), &mut steps) != Some(false))
+            };
+            awaited_servers(&self.peers, draft, number, record).next().is_some()
+                && (name == wanted || draft.reserved_subjects.0.get(&(*at, number)).is_none_or(overlap))
+        });
+        work::count_undivided(COMPARISONS_MAX - steps);
+        found.map(|(number, _)| number)
     }
 
     /// Lets a barrier pass when the deletion of a [predecessor](Self::predecessor) has ended.

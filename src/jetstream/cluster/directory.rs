@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Assignment;
 use super::definitions::Usage;
-use super::deletions::ReservedSubjects;
 use super::succession::Phase;
 use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
@@ -109,9 +108,6 @@ pub(super) enum StreamRecord {
         absent: Vec<ServerId>,
         /// Leat 0.1.0 does not tell.
         deleted_at: Option<Time>,
-        /// Only the meta leader that has deleted the stream knows them.
-        #[serde(skip)]
-        subjects: ReservedSubjects,
     },
 }
 
@@ -337,7 +333,6 @@ mod tests {
             servers: Vec::new(),
             absent: Vec::new(),
             deleted_at: None,
-            subjects: ReservedSubjects::default(),
         };
         let (mut directory, tombstone) = (Directory::default(), Arc::new(tombstone));
         (1..=TOMBSTONES_MAX as u64).for_each(|number| _ = directory.set_stream(number, Some(tombstone.clone())));

@@ -64,6 +64,7 @@ pub(super) struct Draft {
     pub(super) writers: HashMap<u64, u64>,
     /// By stream, of its last barrier, until an update takes it into the assignment.
     pub(super) barrier_tokens: HashMap<u64, u64>,
+    pub(super) reserved_subjects: ReservedSubjects,
 }
 
 #[derive(Debug)]
@@ -97,6 +98,7 @@ impl Leader {
             pending_requests: Vec::new(),
             writers: HashMap::new(),
             barrier_tokens: HashMap::new(),
+            reserved_subjects: ReservedSubjects::default(),
         };
         Self { catalog, draft, offers_awaited: HashMap::new(), offers: Vec::new() }
     }
@@ -256,9 +258,8 @@ impl Session<'_, '_> {
     fn delete(&mut self, number: u64) {
         let record = self.draft.directory.record(number).expect("the caller has found the stream");
         let ((account, name), servers) = (record.name(), record.servers().to_vec());
-        // A silent server may also have missed an update.
-        let unchanged = record.assignment().filter(|it| it.revision == 0);
-        let subjects = unchanged.map(|it| ReservedSubjects::new(&it.config.subjects)).unwrap_or_default();
+        let now = self.context.now.time();
+        self.draft.reserved_subjects.add(now, record.assignment().expect("it is deleted once"));
         self.draft.unborn.remove(&number);
         self.draft.barrier_tokens.remove(&number);
         let peers = self.peers;
@@ -269,8 +270,7 @@ impl Session<'_, '_> {
         }
         self.delete_definitions(number);
         let absent = servers.iter().copied().filter(|id| !peers.is_online(*id)).collect();
-        let deleted_at = Some(self.context.now.time());
-        self.record(number, Some(StreamRecord::Tombstone { account, name, servers, absent, deleted_at, subjects }));
+        self.record(number, Some(StreamRecord::Tombstone { account, name, servers, absent, deleted_at: Some(now) }));
     }
 
     /// Deletes streams of an account that the catalog has forgotten.

@@ -375,7 +375,8 @@ fn neither_name_nor_subject_is_given_again_while_a_deletion_waits_for_a_silent_e
     cluster.pause(3);
     client.send("PUB $JS.API.STREAM.DELETE.S answer.deleted 0\r\n\r\n");
     for (name, subject) in [("S", "other"), ("T", "S"), ("UNRELATED", "U")] {
-        let body = json!({"name": name, "subjects": [subject]}).to_string();
+        let subjects = Vec::from_iter((0..20).map(|it| format!("many{name}.{it}")).chain([subject.to_owned()]));
+        let body = json!({"name": name, "subjects": subjects}).to_string();
         client.send(format!("PUB $JS.API.STREAM.CREATE.{name} answer.{name} {}\r\n{body}\r\n", body.len()));
     }
     client.send("PUB $JS.API.STREAM.NAMES answer.names 0\r\n\r\n");
