@@ -138,12 +138,10 @@ impl Consumer {
             return Reply::Known;
         }
         let mut last = Touched { consumer_seq: 0, deliveries: 0 };
-        let mut ledger = std::mem::take(&mut self.ledger);
-        ledger.remove_range(0, seq, |entry| {
-            self.account_acknowledged(&entry);
-            last = touched(&entry);
+        self.remove_pending(0, seq, |consumer, entry| {
+            consumer.account_acknowledged(entry);
+            last = touched(entry);
         });
-        self.ledger = ledger;
         self.raise_floor();
         if let Some(found) = of_seq.filter(|_| !self.ledger.is_empty()) {
             self.lift_floor(Pair { consumer_seq: found.consumer_seq, stream_seq: seq });
@@ -157,6 +155,13 @@ impl Consumer {
             self.changes.acknowledged(seq);
             self.tell_acknowledged(seq);
         }
+    }
+
+    /// Takes the messages `first..=last` out of the ledger, in order. `account` must not look at the ledger.
+    pub(super) fn remove_pending(&mut self, first: u64, last: u64, mut account: impl FnMut(&mut Self, &PendingAck)) {
+        let mut ledger = std::mem::take(&mut self.ledger);
+        ledger.remove_range(first, last, |entry| account(self, &entry));
+        self.ledger = ledger;
     }
 
     /// Accounts of an entry that has left the ledger for good.

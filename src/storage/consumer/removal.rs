@@ -1,7 +1,5 @@
 //! The stream loses messages, or the consumer is set to another place.
 
-use std::mem;
-
 use super::config::{AckPolicy, Start};
 use super::event::TerminatedBy;
 use super::records::persist::RESERVED_BLOCK;
@@ -20,12 +18,10 @@ impl Consumer {
             return;
         }
         let lowest = self.ledger.first().map(|entry| entry.seq);
-        let mut ledger = mem::take(&mut self.ledger);
-        ledger.remove_range(first, last, |entry| {
-            self.account_acknowledged(&entry);
-            self.tell_terminated(&entry, TerminatedBy::Removal);
+        self.remove_pending(first, last, |consumer, entry| {
+            consumer.account_acknowledged(entry);
+            consumer.tell_terminated(entry, TerminatedBy::Removal);
         });
-        self.ledger = ledger;
         if lowest != self.ledger.first().map(|entry| entry.seq) {
             self.raise_floor();
         }
@@ -58,13 +54,11 @@ impl Consumer {
             return;
         }
         let before = self.floor.consumer_seq;
-        let mut ledger = mem::take(&mut self.ledger);
-        ledger.remove_range(0, last, |entry| {
-            self.account_removed(&entry);
-            self.changes.acknowledged(entry.seq);
-            self.floor.consumer_seq = self.floor.consumer_seq.max(entry.consumer_seq);
+        self.remove_pending(0, last, |consumer, entry| {
+            consumer.account_removed(entry);
+            consumer.changes.acknowledged(entry.seq);
+            consumer.floor.consumer_seq = consumer.floor.consumer_seq.max(entry.consumer_seq);
         });
-        self.ledger = ledger;
         self.floor.stream_seq = self.floor.stream_seq.max(last);
         if self.ledger.is_empty() {
             self.floor = self.floor.highest(self.delivered);
@@ -99,10 +93,8 @@ impl Consumer {
         self.forget_each(last + 1, u64::MAX);
         self.next_seq = last + 1;
         self.exhausted.remove_range(last + 1..);
-        let mut ledger = mem::take(&mut self.ledger);
-        ledger.remove_range(last + 1, u64::MAX, |entry| self.account_removed(&entry));
-        ledger.pack();
-        self.ledger = ledger;
+        self.remove_pending(last + 1, u64::MAX, Self::account_removed);
+        self.ledger.pack();
         self.delivered.stream_seq = self.delivered.stream_seq.min(last);
         self.floor.stream_seq = self.floor.stream_seq.min(last);
     }

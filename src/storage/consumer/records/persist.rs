@@ -359,9 +359,7 @@ impl Consumer {
             self.exhausted.insert(seq);
         }
         for &(first, last) in &acknowledged {
-            let mut ledger = std::mem::take(&mut self.ledger);
-            ledger.remove_range(first, last, |entry| self.account_removed(&entry));
-            self.ledger = ledger;
+            self.remove_pending(first, last, Self::account_removed);
             self.exhausted.remove_range(first..=last);
         }
         delays.into_iter().for_each(|(seq, wait)| self.replay_wait(seq, wait));
