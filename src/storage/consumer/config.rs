@@ -1,7 +1,6 @@
 //! What a consumer is told at its creation, and what of it may change.
 
 use std::cell::RefCell;
-use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
@@ -250,33 +249,24 @@ pub struct Rate {
 }
 
 /// Why a configuration is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// A duration that is negative, or zero where that makes no sense: the field's name.
+    #[error("{0} must not be negative")]
     Duration(&'static str),
     /// More waits than deliveries.
+    #[error("max_deliver is less than the number of waits in backoff")]
     BackoffBeyondMaxDeliver,
     /// A list with too many elements: the field's name.
+    #[error("{0} has more than {LIST_MAX} elements")]
     TooLong(&'static str),
     /// A filter without text.
+    #[error("a filter is empty")]
     EmptyFilter,
     /// The field cannot change.
+    #[error("{0} cannot change")]
     Fixed(&'static str),
 }
-
-impl fmt::Display for Invalid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Duration(field) => write!(f, "{field} must not be negative"),
-            Self::BackoffBeyondMaxDeliver => write!(f, "max_deliver is less than the number of waits in backoff"),
-            Self::TooLong(field) => write!(f, "{field} has more than {LIST_MAX} elements"),
-            Self::EmptyFilter => write!(f, "a filter is empty"),
-            Self::Fixed(field) => write!(f, "{field} cannot change"),
-        }
-    }
-}
-
-impl std::error::Error for Invalid {}
 
 thread_local! {
     static SHARED: RefCell<Interner<Config>> = RefCell::default();

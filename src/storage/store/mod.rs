@@ -78,7 +78,6 @@ mod streams;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -501,24 +500,17 @@ pub enum Got {
 }
 
 /// Why a message cannot be read. Never a reason to say that there is none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The device has failed: ask again after a while.
+    #[error("the store cannot be read: {0}")]
     Device(DiskFault),
     /// The message with this number is damaged or missing on disk: asking again does not help.
+    #[error("message {0} is damaged")]
     Damaged(u64),
     /// It was held for a slow reader, and the disk has become too full for that.
+    #[error("the store has run out of space during the read")]
     Evicted,
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Device(fault) => write!(f, "the store cannot be read: {fault}"),
-            Self::Damaged(seq) => write!(f, "message {seq} is damaged"),
-            Self::Evicted => f.write_str("the store has run out of space during the read"),
-        }
-    }
 }
 
 const NO_STREAM: Refused = Refused { why: stream::RefusalReason::NotFound, after: Pending::NONE };
