@@ -109,6 +109,30 @@ pub(crate) enum Order {
     Stop,
 }
 
+/// The way to give orders to each shard, by index.
+#[derive(Clone, Debug)]
+pub(crate) struct Orders {
+    pub(crate) senders: Arc<[Sender<Order>]>,
+    pub(crate) bells: Arc<[Doorbell]>,
+}
+
+impl Orders {
+    pub(crate) fn shards(&self) -> usize {
+        self.senders.len()
+    }
+
+    pub(crate) fn give(&self, shard: usize, order: Order) {
+        // A shard that has ended takes no orders, and needs none: it has closed its connections.
+        if self.senders[shard].send(order).is_ok() {
+            self.bells[shard].ring();
+        }
+    }
+
+    pub(crate) fn give_all(&self, mut order: impl FnMut() -> Order) {
+        (0..self.shards()).for_each(|shard| self.give(shard, order()));
+    }
+}
+
 /// Everything a shard's thread starts from.
 pub struct Plan {
     /// The shard.
@@ -119,12 +143,10 @@ pub struct Plan {
     pub(crate) service: Option<ServicePlan>,
     /// Facts and counters of all shards.
     pub(crate) shared: Arc<ServerState>,
-    /// Orders from other threads, and the ways to give orders to the other shards.
+    /// Orders from other threads.
     pub(crate) orders: Receiver<Order>,
-    /// Orders to every shard, by index.
-    pub(crate) all_orders: Arc<[Sender<Order>]>,
-    /// Doorbells of all shards, by index.
-    pub(crate) bells: Arc<[Doorbell]>,
+    /// Orders to every shard.
+    pub(crate) all_orders: Orders,
     /// Decides logins that take long.
     pub(crate) logins: Logins,
     /// What comes before the commands of clients, if anything does, and who does it.
@@ -180,10 +202,10 @@ const ACCEPTS_PER_TURN: usize = 16;
 /// # Errors
 /// When the poller cannot be set up or fails for good.
 pub(crate) fn run(plan: Plan, started: impl FnOnce()) -> std::io::Result<()> {
-    let Plan { mut shard, io, service, shared, orders, all_orders, bells, .. } = plan;
+    let Plan { mut shard, io, service, shared, orders, all_orders, .. } = plan;
     let Plan { logins, opening, listeners, websocket, epoch, spin, .. } = plan;
     let (handshakes, opening) = opening.unzip();
-    let mut sockets = Sockets::new(shard.id(), io, bells.clone(), epoch, logins, handshakes)?;
+    let mut sockets = Sockets::new(shard.id(), io, all_orders.bells.clone(), epoch, logins, handshakes)?;
     let mut ports = Vec::new();
     let websocket = websocket.map(|(listeners, upgrades)| (listeners, Some(upgrades)));
     for (listeners, upgrades) in websocket.into_iter().chain(listeners.into_iter().map(|plain| (plain, None))) {
@@ -199,7 +221,6 @@ pub(crate) fn run(plan: Plan, started: impl FnOnce()) -> std::io::Result<()> {
         shared,
         opening,
         all_orders,
-        bells,
         drained: Vec::new(),
         epoch,
         has_started_accepting: false,
@@ -225,8 +246,7 @@ struct Driver {
     shared: Arc<ServerState>,
     /// What comes before the commands of a new connection, if anything does.
     opening: Option<Opening>,
-    all_orders: Arc<[Sender<Order>]>,
-    bells: Arc<[Doorbell]>,
+    all_orders: Orders,
     /// To be answered when the input has been drained.
     drained: Vec<Sender<()>>,
     epoch: Instant,
@@ -437,8 +457,8 @@ impl Driver {
                 let chosen = self.shared.place(own);
                 if chosen == own {
                     adopt(&mut self.shard, &mut self.sockets, self.opening, stream, peer);
-                } else if self.all_orders[usize::from(chosen)].send(Order::Adopt(stream, peer)).is_ok() {
-                    self.bells[usize::from(chosen)].ring();
+                } else {
+                    self.all_orders.give(chosen.into(), Order::Adopt(stream, peer));
                 }
             }
         }

@@ -44,11 +44,10 @@ use crate::auth::accounts::trust::AccountTokens;
 use crate::auth::callout::request::ServerKeys;
 use crate::base::clock::Moment;
 use crate::config::Options;
-use crate::io::driver::Order;
+use crate::io::driver::{Order, Orders};
 use crate::io::net::tls::handshakes::{Handshake, Handshakes, Opening};
 use crate::io::net::tls::ocsp::Ocsp;
 use crate::io::net::upgrades::Upgrades;
-use crate::io::poller::doorbell::Doorbell;
 use crate::shard::memory::Budget;
 use crate::shard::snapshot::{ConnKind, Fault, ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
@@ -127,7 +126,7 @@ impl Server {
         let opening = self.handshakes.clone().zip(opening(options));
         let mut left =
             self.shards.ask_all(|answer| Order::Reload(config.clone(), opening.clone(), answer), answer_deadline());
-        if left.len() < self.shards.orders.len() {
+        if left.len() < self.shards.orders.shards() {
             tracing::warn!("some shards are busy and will apply the new configuration a little later");
         }
         if let Some(outer) = &self.outer {
@@ -136,7 +135,7 @@ impl Server {
         self.topology.reload(self.settings(options));
         let count: usize = left.iter().map(|(_, count)| count).sum();
         let excess = count.saturating_sub(options.max_connections);
-        let mut quotas = vec![0; self.shards.orders.len()];
+        let mut quotas = vec![0; self.shards.orders.shards()];
         for _ in 0..excess {
             if let Some((fullest, count)) = left.iter_mut().max_by_key(|(_, count)| *count) {
                 *count -= 1;
@@ -144,7 +143,7 @@ impl Server {
             }
         }
         let mut quotas = quotas.into_iter();
-        self.shards.order_all(|| Order::FinishReload(quotas.next().unwrap_or(0)));
+        self.shards.orders.give_all(|| Order::FinishReload(quotas.next().unwrap_or(0)));
         excess
     }
 
@@ -178,7 +177,7 @@ impl Server {
             match self.handshakes.as_ref().and_then(Handshakes::context) {
                 Some(current) => current.replace(context),
                 None => {
-                    let threads = Handshakes::start(Some(context), &self.shards.orders, &self.shards.bells);
+                    let threads = Handshakes::start(Some(context), &self.shards.orders);
                     self.handshakes = Some(threads.map_err(StartError::Handshakes)?);
                 }
             }
@@ -200,18 +199,18 @@ impl Server {
     pub(crate) fn announce_lame_duck(&self) {
         self.topology.announce_lame_duck();
         self.shared.lame_duck.store(true, std::sync::atomic::Ordering::Relaxed);
-        self.shards.order_all(|| Order::AnnounceLameDuck);
+        self.shards.orders.give_all(|| Order::AnnounceLameDuck);
     }
 
     /// Has services give their work to other servers, and waits for that for at most `time`.
     pub(crate) fn hand_over(&self, time: Duration) {
-        self.shards.order_all(|| Order::HandOver);
+        self.shards.orders.give_all(|| Order::HandOver);
         self.repeat_order(Order::CountHandovers, Instant::now() + time, || true);
     }
 
     /// Closes up to `count` connections of the shard that has most.
     pub(crate) fn close_some(&self, count: usize) {
-        self.shards.order(self.shared.fullest_shard(), Order::CloseSome(count));
+        self.shards.orders.give(self.shared.fullest_shard(), Order::CloseSome(count));
     }
 
     /// Reads what clients have sent, delivers it, has it answered by services, and closes connections as their output
@@ -249,7 +248,7 @@ impl Server {
             outer.stop();
         }
         self.repeat_order(Order::LeaveNeighbours, Instant::now() + LEAVE_TIME, || true);
-        self.shards.order_all(|| Order::Stop);
+        self.shards.orders.give_all(|| Order::Stop);
         for thread in self.threads.drain(..) {
             match thread.join() {
                 Ok(Ok(())) => {}
@@ -271,7 +270,7 @@ impl Server {
     }
 
     fn config(&self, options: &Options) -> Config {
-        let config = Config::new(options, self.shards.orders.len(), self.access.clone(), self.info.clone());
+        let config = Config::new(options, self.shards.orders.shards(), self.access.clone(), self.info.clone());
         Config { websocket_info: self.websocket_info.clone(), budget: self.budget.clone(), ..config }
     }
 }
@@ -288,8 +287,7 @@ fn answer_deadline() -> Instant {
 /// Gives shards orders, and asks them for monitoring values.
 #[derive(Clone, Debug)]
 pub struct MonitorHandle {
-    orders: Arc<[Sender<Order>]>,
-    bells: Arc<[Doorbell]>,
+    orders: Orders,
 }
 
 impl MonitorHandle {
@@ -312,23 +310,12 @@ impl MonitorHandle {
         all
     }
 
-    fn order(&self, shard: usize, order: Order) {
-        // A shard that has ended takes no orders, and needs none.
-        if self.orders[shard].send(order).is_ok() {
-            self.bells[shard].ring();
-        }
-    }
-
-    fn order_all(&self, mut order: impl FnMut() -> Order) {
-        (0..self.orders.len()).for_each(|shard| self.order(shard, order()));
-    }
-
     /// The answers to an order; shards that do not answer until `deadline` are left out.
     fn ask_all<T>(&self, order: impl Fn(Sender<T>) -> Order, deadline: Instant) -> Vec<T> {
-        let (answer, answers) = bounded(self.orders.len());
-        self.order_all(|| order(answer.clone()));
+        let (answer, answers) = bounded(self.orders.shards());
+        self.orders.give_all(|| order(answer.clone()));
         drop(answer);
-        (0..self.orders.len()).map_while(|_| answers.recv_deadline(deadline).ok()).collect()
+        (0..self.orders.shards()).map_while(|_| answers.recv_deadline(deadline).ok()).collect()
     }
 }
 

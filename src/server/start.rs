@@ -19,7 +19,7 @@ use crate::config::{IoMethod, ListenAddress, Options, PortSpec, host_and_port, j
 use crate::host;
 use crate::host::predecessor::UNTIL_GONE;
 use crate::io::disk::encryption::Keys;
-use crate::io::driver::{self, Order, Plan, ServicePlan};
+use crate::io::driver::{self, Order, Orders, Plan, ServicePlan};
 use crate::io::net::listen;
 use crate::io::net::logins::Logins;
 use crate::io::net::tls::handshakes::Handshakes;
@@ -148,20 +148,15 @@ impl Server {
         let websocket_addresses = websocket.as_ref().map(|found| found.addresses.clone()).unwrap_or_default();
         let bells = (0..shards).map(|_| Doorbell::new()).collect::<Result<Arc<[_]>, _>>();
         let bells = bells.map_err(StartError::Doorbell)?;
-        let (orders, receivers): (Vec<_>, Vec<_>) = (0..shards).map(|_| unbounded()).unzip();
-        let orders: Arc<[_]> = orders.into();
+        let (senders, receivers): (Vec<_>, Vec<_>) = (0..shards).map(|_| unbounded()).unzip();
+        let orders = Orders { senders: senders.into(), bells };
         let is_needed = tls.is_some() || options.proxy_protocol;
-        let handshakes = is_needed.then(|| Handshakes::start(tls, &orders, &bells)).transpose();
+        let handshakes = is_needed.then(|| Handshakes::start(tls, &orders)).transpose();
         let handshakes = handshakes.map_err(StartError::Handshakes)?;
         let (websocket_listeners, upgrades) = websocket
             .map(|found| {
-                let upgrades = Upgrades::start(
-                    found.listener,
-                    for_servers.websocket_leafnodes(),
-                    shared.clone(),
-                    orders.clone(),
-                    bells.clone(),
-                );
+                let upgrades =
+                    Upgrades::start(found.listener, for_servers.websocket_leafnodes(), shared.clone(), orders.clone());
                 upgrades.map(|upgrades| (found.listeners, upgrades))
             })
             .transpose()
@@ -176,10 +171,10 @@ impl Server {
             certificates: certificates.clone(),
             is_standby,
         };
-        let all_shards = Shards { state: shared.clone(), orders: orders.clone(), bells: bells.clone() };
+        let all_shards = Shards { state: shared.clone(), orders: orders.clone() };
         let mut server = Self {
             shared,
-            shards: MonitorHandle { orders, bells },
+            shards: MonitorHandle { orders },
             handshakes,
             upgrades,
             has_services,
@@ -216,7 +211,7 @@ impl Server {
     /// # Errors
     /// When the thread for other servers cannot be started.
     pub fn open(&mut self) -> Result<(), StartError> {
-        self.shards.order_all(|| Order::StartAccepting);
+        self.shards.orders.give_all(|| Order::StartAccepting);
         self.topology.start().map_err(StartError::Thread)
     }
 
@@ -231,14 +226,14 @@ impl Server {
         let shards = parts.len();
         let epoch = clock::beginning();
         let config = self.config(options);
-        let logins = Logins::start(&self.shards.orders, &self.shards.bells).map_err(StartError::Thread)?;
+        let logins = Logins::start(&self.shards.orders).map_err(StartError::Thread)?;
         let links = siblings::mesh(shards, options.ring_slots, options.ring_bytes);
         let (started, all_started) = bounded(shards);
         for ((parts, links), cpu) in parts.into_iter().zip(links).zip(&options.cores) {
             let id = self.threads.len();
             let ShardParts { orders, listeners, websocket, service } = parts;
             let (shared, config, cpu) = (self.shared.clone(), config.clone(), *cpu);
-            let (all_orders, bells, logins) = (self.shards.orders.clone(), self.shards.bells.clone(), logins.clone());
+            let (all_orders, logins) = (self.shards.orders.clone(), logins.clone());
             let spin = Duration::from_micros(options.spin_us);
             let opening = self.handshakes.clone().zip(opening(options));
             let websocket = websocket.zip(self.upgrades.clone());
@@ -260,7 +255,6 @@ impl Server {
                     shared,
                     orders,
                     all_orders,
-                    bells,
                     logins,
                     opening,
                     listeners,

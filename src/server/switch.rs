@@ -10,9 +10,9 @@ use crate::io::driver::{Order, SERVICE_STOP_TIME, ServicePlan};
 impl Server {
     /// Gives each shard its service, and returns when all are subscribed.
     pub(super) fn host(&mut self, services: Vec<ServicePlan>) {
-        let (mut services, (done, all)) = (services.into_iter(), bounded(self.shards.orders.len()));
-        self.shards
-            .order_all(|| Order::Host(Box::new(services.next().expect("each shard has an instance")), done.clone()));
+        let (mut services, (done, all)) = (services.into_iter(), bounded(self.shards.orders.shards()));
+        let mut next = || Box::new(services.next().expect("each shard has an instance"));
+        self.shards.orders.give_all(|| Order::Host(next(), done.clone()));
         self.topology.repeat_roster();
         drop(done);
         all.iter().for_each(drop);
@@ -23,11 +23,11 @@ impl Server {
     pub(super) fn remove_services(&mut self, time: Duration) {
         // What one instance has taken may be for another one.
         for _ in 0..2 {
-            self.shards.order_all(|| Order::WithdrawService);
+            self.shards.orders.give_all(|| Order::WithdrawService);
             self.repeat_order(Order::CountUnanswered, Instant::now() + time / 2, || true);
         }
         let (done, closing) = bounded(0);
-        self.shards.order_all(|| Order::RemoveService(done.clone()));
+        self.shards.orders.give_all(|| Order::RemoveService(done.clone()));
         drop(done);
         (self.closing, self.has_services) = (Some(closing), false);
         if !self.await_closed_store(SERVICE_STOP_TIME + time) {

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crossbeam_channel::Sender;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::spawn_local;
 
@@ -14,8 +13,7 @@ use super::settings::Settings;
 use super::transport::Finished;
 use crate::auth::Refusal;
 use crate::base::server_id::ServerId;
-use crate::io::driver::Order;
-use crate::io::poller::doorbell::Doorbell;
+use crate::io::driver::{Order, Orders};
 use crate::shard::ServerState;
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Event, Instruction, LinkSettings};
 use crate::shard::peers::EstablishedLink;
@@ -34,8 +32,7 @@ const COMPUTATIONS_MAX: usize = 2;
 #[derive(Clone, Debug)]
 pub(crate) struct Shards {
     pub(crate) state: Arc<ServerState>,
-    pub(crate) orders: Arc<[Sender<Order>]>,
-    pub(crate) bells: Arc<[Doorbell]>,
+    pub(crate) orders: Orders,
 }
 
 /// This server, as the tasks of the thread see it.
@@ -116,7 +113,7 @@ impl Node {
 
     /// Shards take turns.
     pub(super) fn next_shard(&self) -> usize {
-        self.next_shard.replace((self.next_shard.get() + 1) % self.shards.orders.len())
+        self.next_shard.replace((self.next_shard.get() + 1) % self.shards.orders.shards())
     }
 
     /// Hands a connection to `shard`, modulo their number. The events end when the connection has.
@@ -126,18 +123,18 @@ impl Node {
         settings: LinkSettings,
         shard: usize,
     ) -> (Adopted, mpsc::Receiver<Event>) {
-        let shard = shard % self.shards.orders.len();
+        let shard = shard % self.shards.orders.shards();
         let (events, heard) = mpsc::channel(EVENTS_QUEUED);
         let (peer, tls) = (connection.peer(), connection.tls().cloned());
         let Finished { link, unread } = connection.finish();
         let established = Established { id, peer, tls, settings, unread, awaits_pong, events };
-        self.shards.order(shard, Order::AdoptNeighbour(link, Box::new(established)));
+        self.shards.orders.give(shard, Order::AdoptNeighbour(link, Box::new(established)));
         (Adopted { id, shard }, heard)
     }
 
     /// Has no effect on a connection that has ended.
     pub(super) fn instruct(&self, connection: Adopted, instruction: Instruction) {
-        self.shards.order(connection.shard, Order::Instruct(connection.id, instruction));
+        self.shards.orders.give(connection.shard, Order::Instruct(connection.id, instruction));
     }
 
     /// Gives a connection other link settings, if they differ from those `in_force`.
@@ -156,30 +153,30 @@ impl Node {
         peer: ServerId,
         connections: Vec<Finished>,
     ) -> mpsc::Receiver<&'static str> {
-        let mut shares: Vec<_> = self.shards.orders.iter().map(|_| (Vec::new(), Vec::new())).collect();
+        let mut shares: Vec<_> = (0..self.shards.orders.shards()).map(|_| (Vec::new(), Vec::new())).collect();
         for (number, Finished { link, unread }) in connections.into_iter().enumerate() {
-            shares[number % self.shards.orders.len()].extend([(link, unread)]);
+            shares[number % self.shards.orders.shards()].extend([(link, unread)]);
         }
         let (ended, reasons) = mpsc::channel(1);
         for (shard, (sockets, unread)) in shares.into_iter().enumerate() {
             let established = EstablishedLink { id, peer, unread, ended: ended.clone() };
-            self.shards.order(shard, Order::AdoptLink(sockets, Box::new(established)));
+            self.shards.orders.give(shard, Order::AdoptLink(sockets, Box::new(established)));
         }
         reasons
     }
 
     /// Has all shards close a replication link.
     pub(super) fn close_link(&self, id: u64) {
-        (0..self.shards.orders.len()).for_each(|shard| self.shards.order(shard, Order::CloseLink(id)));
+        self.shards.orders.give_all(|| Order::CloseLink(id));
     }
 
     /// The payloads of what other servers publish on these subjects of the system account.
     pub(super) fn subscribe(&self, subjects: [String; 2]) -> mpsc::Receiver<Vec<u8>> {
         let (sender, payloads) = mpsc::channel(PAYLOADS_QUEUED);
-        for (shard, subjects) in std::iter::repeat_n(subjects, self.shards.orders.len()).enumerate() {
+        for (shard, subjects) in std::iter::repeat_n(subjects, self.shards.orders.shards()).enumerate() {
             subjects
                 .into_iter()
-                .for_each(|it| self.shards.order(shard, Order::System(Task::Tunnel(it, sender.clone()))));
+                .for_each(|it| self.shards.orders.give(shard, Order::System(Task::Tunnel(it, sender.clone()))));
         }
         payloads
     }
@@ -190,11 +187,11 @@ impl Node {
         let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject.as_bytes()) };
         let mut outbox = Outbox::default();
         outbox.post(&letter, |bytes| bytes.extend_from_slice(payload));
-        self.shards.order(0, Order::System(Task::Publish(outbox, crossbeam_channel::bounded(1).0)));
+        self.shards.orders.give(0, Order::System(Task::Publish(outbox, crossbeam_channel::bounded(1).0)));
     }
 
     pub(super) fn advise_refusal(&self, conn: ConnSnapshot, refusal: Refusal) {
-        self.shards.order(0, Order::System(Task::AdviseRefusal(Box::new(conn), refusal)));
+        self.shards.orders.give(0, Order::System(Task::AdviseRefusal(Box::new(conn), refusal)));
     }
 
     /// Decides a login that takes long, such as one with a password hash, on another thread. `None` if that is ending.
@@ -211,19 +208,12 @@ impl Node {
 impl Shards {
     pub(super) fn tell_clients(&self, notice: ClusterNotice) {
         let notice = Arc::new(notice);
-        (0..self.orders.len()).for_each(|shard| self.order(shard, Order::SetCluster(notice.clone())));
+        self.orders.give_all(|| Order::SetCluster(notice.clone()));
     }
 
     pub(super) fn tell_services(&self, roster: &Roster) {
         let roster = Arc::new(roster.clone());
-        (0..self.orders.len()).for_each(|shard| self.order(shard, Order::SetRoster(roster.clone())));
-    }
-
-    pub(super) fn order(&self, shard: usize, order: Order) {
-        // A shard that has ended needs no orders.
-        if self.orders[shard].send(order).is_ok() {
-            self.bells[shard].ring();
-        }
+        self.orders.give_all(|| Order::SetRoster(roster.clone()));
     }
 }
 

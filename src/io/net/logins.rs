@@ -2,13 +2,10 @@
 //!
 //! They have the priority of the shards. With a lower one, a tenant that keeps the cores busy locks all others out.
 
-use std::sync::Arc;
-
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
 use crate::auth::Check;
-use crate::io::driver::Order;
-use crate::io::poller::doorbell::Doorbell;
+use crate::io::driver::{Order, Orders};
 use crate::shard::slots::ConnSlot;
 
 /// More threads would only take the processors from the shards.
@@ -76,15 +73,13 @@ impl Logins {
     ///
     /// # Errors
     /// When the system allows no further thread.
-    pub(crate) fn start(orders: &Arc<[Sender<Order>]>, bells: &Arc<[Doorbell]>) -> std::io::Result<Self> {
+    pub(crate) fn start(orders: &Orders) -> std::io::Result<Self> {
         let (queue, logins) = unbounded();
         let logins = Queue::new(logins);
         let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
         for number in 0..threads {
-            let (logins, orders, bells) = (logins.clone(), orders.clone(), bells.clone());
-            std::thread::Builder::new()
-                .name(format!("leat-login-{number}"))
-                .spawn(move || decide(&logins, &orders, &bells))?;
+            let (logins, orders) = (logins.clone(), orders.clone());
+            std::thread::Builder::new().name(format!("leat-login-{number}")).spawn(move || decide(&logins, &orders))?;
         }
         Ok(Self { queue })
     }
@@ -95,16 +90,11 @@ impl Logins {
     }
 }
 
-fn decide(logins: &Queue, orders: &Arc<[Sender<Order>]>, bells: &Arc<[Doorbell]>) {
+fn decide(logins: &Queue, orders: &Orders) {
     while let Some(Login { shard, slot, cid, check }) = logins.next() {
         check.presence().set_begun();
-        let (orders, bells) = (orders.clone(), bells.clone());
-        check.decide(move |decision| {
-            // A shard that has ended has closed its connections.
-            if orders[usize::from(shard)].send(Order::LoginDecided { slot, cid, decision }).is_ok() {
-                bells[usize::from(shard)].ring();
-            }
-        });
+        let orders = orders.clone();
+        check.decide(move |decision| orders.give(shard.into(), Order::LoginDecided { slot, cid, decision }));
     }
 }
 

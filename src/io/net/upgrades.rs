@@ -10,7 +10,6 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use rustls::ServerConnection;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream as AsyncStream;
@@ -24,8 +23,7 @@ use super::tls::handshakes;
 use super::tls::ocsp::check_peer;
 use super::tls::session::Session;
 use super::websocket::WebSocket;
-use crate::io::driver::Order;
-use crate::io::poller::doorbell::Doorbell;
+use crate::io::driver::{Order, Orders};
 use crate::shard::ServerState;
 use crate::wire::tls::{Context, Current, TlsFacts};
 use crate::wire::websocket::{self, Accepted, Facts, FrameLimits, Refusal, Rules};
@@ -91,8 +89,7 @@ struct Thread {
     rules: Rules,
     timeout: Duration,
     shared: Arc<ServerState>,
-    orders: Arc<[Sender<Order>]>,
-    bells: Arc<[Doorbell]>,
+    orders: Orders,
 }
 
 impl Upgrades {
@@ -104,15 +101,14 @@ impl Upgrades {
         listener: Listener,
         leafnodes: Option<mpsc::Sender<Upgraded>>,
         shared: Arc<ServerState>,
-        orders: Arc<[Sender<Order>]>,
-        bells: Arc<[Doorbell]>,
+        orders: Orders,
     ) -> io::Result<Self> {
         let Listener { tls, rules, timeout } = listener;
         let rules = Rules { takes_leafnodes: leafnodes.is_some(), ..rules };
         let tls = tls.map(Current::new);
         let (sender, jobs) = mpsc::unbounded_channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let thread = Arc::new(Thread { tls: tls.clone(), leafnodes, rules, timeout, shared, orders, bells });
+        let thread = Arc::new(Thread { tls: tls.clone(), leafnodes, rules, timeout, shared, orders });
         std::thread::Builder::new()
             .name("leat-websocket".to_owned())
             .spawn(move || runtime.block_on(work(jobs, thread)))?;
@@ -157,11 +153,7 @@ impl Thread {
             }
             return;
         }
-        let shard = usize::from(self.shared.place(accepting));
-        // A shard that has ended takes no orders, and needs none.
-        if self.orders[shard].send(Order::AdoptWebSocket(Box::new(upgraded))).is_ok() {
-            self.bells[shard].ring();
-        }
+        self.orders.give(self.shared.place(accepting).into(), Order::AdoptWebSocket(Box::new(upgraded)));
     }
 
     /// Gives the connection, or what the log says of it.

@@ -24,11 +24,11 @@ pub(super) struct Steering {
 
 impl Broker for Steering {
     fn give(&self, shard: usize, task: Task) {
-        self.shards.order(shard, Order::System(task));
+        self.shards.orders.give(shard, Order::System(task));
     }
 
     fn wake(&self, shard: usize) {
-        self.shards.bells[shard].ring();
+        self.shards.orders.bells[shard].ring();
     }
 
     fn reload(&self) -> Result<(), String> {

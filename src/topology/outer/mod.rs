@@ -205,7 +205,7 @@ impl Bridge {
         let (id, unread) = (self.shards.state.next_id(), translate::OPENING.to_vec());
         let established =
             Established { id, peer: session.peer, tls: None, settings, unread, awaits_pong: false, events };
-        self.shards.order(0, Order::AdoptNeighbour(link, Box::new(established)));
+        self.shards.orders.give(0, Order::AdoptNeighbour(link, Box::new(established)));
         Ok((ours, heard))
     }
 }

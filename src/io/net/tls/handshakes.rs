@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::Sender;
 use rustls::{CertificateError, ServerConnection};
 use tokio::net::TcpStream as AsyncStream;
 use tokio::sync::{mpsc, oneshot};
@@ -20,9 +19,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::ocsp::check_peer;
 use super::rate::{self, Admission, Rate};
-use crate::io::driver::Order;
+use crate::io::driver::{Order, Orders};
 use crate::io::net::proxy;
-use crate::io::poller::doorbell::Doorbell;
 use crate::shard::connection::secure::{Failure, Severity};
 use crate::shard::slots::ConnSlot;
 use crate::wire::tls::{Context, Current, HANDSHAKE_BYTE, TlsFacts, refusal_reason};
@@ -116,22 +114,17 @@ impl Handshakes {
     ///
     /// # Errors
     /// When a thread cannot be started.
-    pub(crate) fn start(
-        context: Option<Context>,
-        orders: &Arc<[Sender<Order>]>,
-        bells: &Arc<[Doorbell]>,
-    ) -> io::Result<Self> {
+    pub(crate) fn start(context: Option<Context>, orders: &Orders) -> io::Result<Self> {
         let context = context.map(Current::new);
         let rate = Arc::new(Rate::default());
         let mut threads = Vec::new();
-        for number in 0..orders.len().div_ceil(SHARDS_PER_THREAD) {
+        for number in 0..orders.shards().div_ceil(SHARDS_PER_THREAD) {
             let (sender, jobs) = mpsc::unbounded_channel();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let answers = Answers { orders: orders.clone(), bells: bells.clone() };
-            let (context, rate) = (context.clone(), rate.clone());
+            let (context, rate, orders) = (context.clone(), rate.clone(), orders.clone());
             std::thread::Builder::new()
                 .name(format!("leat-tls-{number}"))
-                .spawn(move || runtime.block_on(work(jobs, context, rate, answers)))?;
+                .spawn(move || runtime.block_on(work(jobs, context, rate, orders)))?;
             threads.push(sender);
         }
         Ok(Self { threads: threads.into(), next: Arc::default(), context })
@@ -153,26 +146,16 @@ impl Handshakes {
     }
 }
 
-#[derive(Clone)]
-struct Answers {
-    orders: Arc<[Sender<Order>]>,
-    bells: Arc<[Doorbell]>,
-}
-
-async fn work(mut jobs: mpsc::UnboundedReceiver<Job>, context: Option<Current>, rate: Arc<Rate>, answers: Answers) {
+async fn work(mut jobs: mpsc::UnboundedReceiver<Job>, context: Option<Current>, rate: Arc<Rate>, orders: Orders) {
     while let Some(Job { stream, place, opening, gone }) = jobs.recv().await {
         let begin = Begin { opening, context: context.as_ref().map(Current::get), rate: rate.clone() };
-        let answers = answers.clone();
+        let orders = orders.clone();
         tokio::spawn(async move {
             let (source, outcome) = tokio::select! {
                 _ = gone => return,
                 opened = begin.open(stream) => opened,
             };
-            let shard = usize::from(place.shard);
-            // A shard that has ended needs no answer.
-            if answers.orders[shard].send(Order::Opened { place, source, outcome }).is_ok() {
-                answers.bells[shard].ring();
-            }
+            orders.give(place.shard.into(), Order::Opened { place, source, outcome });
         });
     }
 }
