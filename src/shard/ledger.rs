@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::connection::conn::{Conn, Traffic};
+use super::connection::conn::Conn;
 use super::neighbours::descriptor::Side;
 use super::snapshot::{AccountSnapshot, Closed, ConnKind, Flow};
 use crate::auth::{AccessTable, AccountMap, AccountNo};
@@ -52,13 +52,13 @@ impl Ledger {
             self.closed.stale.count(kind);
         }
         if kind != ConnKind::Client {
-            self.closed.of_links += flow(conn);
+            self.closed.of_links += conn.traffic.flow;
         }
         if kind.has_account() {
             let account = self.accounts.entry(conn.account).or_default();
             account.closed += 1;
             account.slow_consumers += u64::from(is_slow);
-            account.add_flow(kind, flow(conn));
+            account.add_flow(kind, conn.traffic.flow);
         }
     }
 
@@ -75,13 +75,8 @@ impl Ledger {
             let (account, kind) = (accounts.entry(conn.account).or_default(), conn.role());
             *if kind == ConnKind::Client { &mut account.clients } else { &mut account.leafnodes } += 1;
             account.subscriptions += conn.subs.len() as u64;
-            account.add_flow(kind, flow(conn));
+            account.add_flow(kind, conn.traffic.flow);
         }
         accounts
     }
-}
-
-fn flow(conn: &Conn) -> Flow {
-    let Traffic { in_msgs, out_msgs, in_bytes, out_bytes, .. } = conn.traffic;
-    Flow { in_msgs, out_msgs, in_bytes, out_bytes }
 }

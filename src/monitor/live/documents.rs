@@ -229,8 +229,8 @@ fn connection(conn: &ConnSnapshot, now: Moment) -> impl Serialize {
         now.since(conn.stop.unwrap_or(conn.start)).as_secs(),
         conn.subscription_count,
         conn.pending_bytes,
-        conn.in_msgs,
-        conn.out_msgs,
+        conn.flow.in_msgs,
+        conn.flow.out_msgs,
         conn.reason,
     )
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::monitor::fake::{at, conn, facts, shard, sub};
 use crate::monitor::http::query::Query;
+use crate::shard::snapshot::Flow;
 use serde_json::{Value, json};
 
 fn ask(shards: &[ShardSnapshot], query: &str) -> Value {
@@ -20,7 +21,7 @@ fn sample() -> Vec<ShardSnapshot> {
     let open = |cid: u64, rank: u64| {
         let mut conn = conn(cid);
         (conn.subscription_count, conn.pending_bytes, conn.rtt_ns) = (rank, rank, rank);
-        (conn.in_msgs, conn.out_msgs, conn.in_bytes, conn.out_bytes) = (rank, 10 - rank, rank * 5, 50 - rank);
+        conn.flow = Flow { in_msgs: rank, out_msgs: 10 - rank, in_bytes: rank * 5, out_bytes: 50 - rank };
         conn.start = at(cid);
         conn.last_activity = at(100 + rank);
         conn

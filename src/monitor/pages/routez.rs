@@ -77,7 +77,7 @@ impl<'a> Link<'a> {
             ip: connection.ip(),
             port: connection.peer.port(),
             rtt: rtt(connection.rtt_ns),
-            flow: connection.flow(),
+            flow: connection.flow,
             subscriptions: connection.subscription_count,
             lists: Lists::new(interest.iter().flat_map(|account| &account.subscriptions), connection.cid, subs),
             compression: settings.compression,

@@ -95,8 +95,8 @@ fn route(NeighbourSnapshot { settings, connection, .. }: &NeighbourSnapshot) -> 
     Route {
         rid: connection.cid,
         name: settings.server_name.clone(),
-        sent: Amount::sent(connection.flow()),
-        received: Amount::received(connection.flow()),
+        sent: Amount::sent(connection.flow),
+        received: Amount::received(connection.flow),
         pending: connection.pending_bytes,
     }
 }
@@ -109,8 +109,8 @@ fn gateway(link: &NeighbourSnapshot, all: &[&NeighbourSnapshot]) -> Option<Gatew
     Some(Gateway {
         gwid: link.connection.cid,
         name: name.clone(),
-        sent: Amount::sent(link.connection.flow()),
-        received: Amount::received(inbound.clone().map(|link| link.connection.flow()).sum()),
+        sent: Amount::sent(link.connection.flow),
+        received: Amount::received(inbound.clone().map(|link| link.connection.flow).sum()),
         inbound_connections: inbound.count(),
     })
 }

@@ -424,7 +424,7 @@ pub(crate) fn total(shards: &[ShardSnapshot]) -> Counters {
 
 /// The traffic of clients: all but that of other servers.
 pub(super) fn client_flow(shards: &[ShardSnapshot]) -> Flow {
-    let open = shards.iter().flat_map(|shard| &shard.neighbours).map(|link| link.connection.flow());
+    let open = shards.iter().flat_map(|shard| &shard.neighbours).map(|link| link.connection.flow);
     total(shards).flow().without(shards.iter().map(|shard| shard.closed.of_links).chain(open).sum())
 }
 

@@ -144,7 +144,7 @@ impl<'a> ConnDocument<'a> {
             kind: conn.kind.name(),
             client_type: conn.client_type(),
         };
-        let (sent, received) = (Amount::received(conn.flow()), Amount::sent(conn.flow()));
+        let (sent, received) = (Amount::received(conn.flow), Amount::sent(conn.flow));
         let end = reason.as_deref().or(conn.reason).map(|reason| End { sent, received, reason });
         Advisory::new(if end.is_some() { "client_disconnect" } else { "client_connect" }, server, Self { client, end })
     }

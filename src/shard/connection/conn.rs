@@ -28,7 +28,7 @@ use crate::shard::neighbours::Neighbour;
 use crate::shard::neighbours::handover::Role;
 use crate::shard::slots::ConnSlot;
 use crate::shard::slots::SubSlot;
-use crate::shard::snapshot::{ConnKind, Counters};
+use crate::shard::snapshot::{ConnKind, Counters, Flow};
 use crate::wire::connect::{Connect, REDACTED};
 use crate::wire::errors::{CloseReason, Quoted};
 use crate::wire::tls::TlsFacts;
@@ -130,10 +130,7 @@ pub(crate) struct Pings {
 /// Counters of one connection, as `/connz` shows them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
-    pub(crate) in_msgs: u64,
-    pub(crate) in_bytes: u64,
-    pub(crate) out_msgs: u64,
-    pub(crate) out_bytes: u64,
+    pub(crate) flow: Flow,
     pub(crate) stalls: u64,
 }
 
@@ -273,8 +270,8 @@ impl Conn {
     #[inline(always)]
     pub(crate) fn count_publishes(&mut self, counters: &mut Counters, count: usize, bytes: usize, now: u64) {
         self.last_activity = now;
-        self.traffic.in_msgs += count as u64;
-        self.traffic.in_bytes += bytes as u64;
+        self.traffic.flow.in_msgs += count as u64;
+        self.traffic.flow.in_bytes += bytes as u64;
         counters.in_msgs += count as u64;
         counters.in_bytes += bytes as u64;
     }
@@ -283,8 +280,8 @@ impl Conn {
     #[inline(always)]
     pub(crate) fn count_deliveries(&mut self, counters: &mut Counters, count: usize, bytes: usize) {
         self.has_messages = true;
-        self.traffic.out_msgs += count as u64;
-        self.traffic.out_bytes += bytes as u64;
+        self.traffic.flow.out_msgs += count as u64;
+        self.traffic.flow.out_bytes += bytes as u64;
         counters.out_msgs += count as u64;
         counters.out_bytes += bytes as u64;
     }

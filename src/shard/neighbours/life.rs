@@ -115,7 +115,7 @@ impl Shard {
         for slot in self.router.neighbours.slots.clone().into_values() {
             let conn = &self.local.conns[slot];
             let (sent, is_answered, is_written) =
-                (conn.traffic.out_msgs, conn.pings.outstanding == 0, conn.out.pending() == 0);
+                (conn.traffic.flow.out_msgs, conn.pings.outstanding == 0, conn.out.pending() == 0);
             let (now, farewell) = (self.local.now, &mut self.local.neighbour(slot).farewell);
             let (asked, since) = *farewell.get_or_insert((0, now));
             let is_late = is_written && now >= since + FAREWELL_TIME;

@@ -273,14 +273,8 @@ pub struct ConnSnapshot {
     pub(crate) rtt_ns: u64,
     /// Bytes queued towards the client.
     pub(crate) pending_bytes: u64,
-    /// Messages received from the client.
-    pub(crate) in_msgs: u64,
-    /// Messages written to the client.
-    pub(crate) out_msgs: u64,
-    /// Payload bytes received from the client.
-    pub(crate) in_bytes: u64,
-    /// Payload bytes written to the client.
-    pub(crate) out_bytes: u64,
+    /// What was received from the client, and written to it.
+    pub(crate) flow: Flow,
     /// How often this client was slowed down by a stall gate.
     pub(crate) stalls: u64,
     /// Number of subscriptions.
@@ -325,10 +319,7 @@ impl ConnSnapshot {
             reason: None,
             rtt_ns: 0,
             pending_bytes: 0,
-            in_msgs: 0,
-            out_msgs: 0,
-            in_bytes: 0,
-            out_bytes: 0,
+            flow: Flow::default(),
             stalls: 0,
             subscription_count: 0,
             name: String::new(),
@@ -344,10 +335,6 @@ impl ConnSnapshot {
             tls: None,
             subscriptions: Vec::new(),
         }
-    }
-
-    pub(crate) fn flow(&self) -> Flow {
-        Flow { in_msgs: self.in_msgs, out_msgs: self.out_msgs, in_bytes: self.in_bytes, out_bytes: self.out_bytes }
     }
 
     pub(crate) fn ip(&self) -> String {
