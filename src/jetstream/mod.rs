@@ -89,7 +89,7 @@ pub(crate) use home::sourcing::copier;
 pub(crate) use home::sourcing::feed;
 pub(crate) use listening::TAGS;
 pub(crate) use records::KnownStream;
-pub(crate) use service::{JetStream, ShardEnv};
+pub(crate) use service::JetStream;
 pub(crate) use start::{Instances, Known, known_streams, restoring_streams};
 pub(crate) use twins::{choose_among_twins, name_in_meta};
 

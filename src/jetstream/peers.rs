@@ -1,9 +1,9 @@
 //! What JetStream hears of other servers, and of its Raft groups.
 
+use super::JetStream;
 use super::cluster::{self, Cluster, MetaContext};
-use super::{JetStream, ShardEnv};
 use crate::base::server_id::ServerId;
-use crate::shard::service::Roster;
+use crate::shard::service::{Roster, ShardEnv};
 use crate::storage::replication::Event;
 
 impl JetStream {

@@ -28,7 +28,7 @@ use crate::base::subject::channel::channel_name_is_valid;
 use crate::config::streaming::Options;
 use crate::shard::Config;
 use crate::shard::memory::Budget;
-use crate::shard::service::{Interest, Joined, Outbox, ServiceMessage, Source, Subscription};
+use crate::shard::service::{Interest, Joined, Outbox, ServiceMessage, ShardEnv, Source, Subscription};
 use crate::storage::log::{LogId, Pending};
 use crate::storage::shared::{ChannelChange, Places, SharedLog};
 
@@ -73,16 +73,16 @@ pub(crate) struct Streaming {
 
 /// Borrows what the homes need, and leaves `homes` and `clients` free.
 macro_rules! context {
-    ($self:ident, $now:expr, $log:expr, $out:expr) => {
+    ($self:ident, $env:ident, $log:expr) => {
         &mut HomeContext {
-            now: $now,
+            now: $env.now,
             store: &mut $log.store,
             proof: $log.proof,
             options: &$self.options,
             shared: &$self.shared,
             registry: &$self.registry,
             budget: &$self.budget,
-            out: $out,
+            out: $env.out,
         }
     };
 }
@@ -127,27 +127,19 @@ impl Streaming {
         if self.shard == CLIENT_MANAGER {
             self.clients = Some(ClientManager::new(now, &self.options, self.places.shards(), known.to_vec()));
         }
-        let mut nothing = Outbox::default();
-        for (home, log) in self.homes.iter_mut().zip(logs) {
-            home.resume(context!(self, now, log, &mut nothing));
+        let env = ShardEnv { now, logs, out: &mut Outbox::default() };
+        for (home, log) in self.homes.iter_mut().zip(env.logs) {
+            home.resume(context!(self, env, log));
         }
     }
 
     /// Passes a request on to where the channel is at home, or does what it asks for here.
-    fn pass_on(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        source: Source,
-        channel: &[u8],
-        relay: RelayMessage<'_>,
-        out: &mut Outbox,
-    ) {
+    fn pass_on(&mut self, env: &mut ShardEnv<'_>, source: Source, channel: &[u8], relay: RelayMessage<'_>) {
         let (shard, _) = self.places.of(channel);
         if shard == self.shard {
-            self.hear(now, logs, source, relay, out);
+            self.hear(env, source, relay);
         } else {
-            out.relay(Some(shard), source, |bytes| relay.encode(bytes));
+            env.out.relay(Some(shard), source, |bytes| relay.encode(bytes));
         }
     }
 
@@ -157,10 +149,10 @@ impl Streaming {
     }
 
     /// Takes a message from another instance, or from this one.
-    fn hear(&mut self, now: &Clock, logs: &mut [SharedLog], source: Source, relay: RelayMessage<'_>, out: &mut Outbox) {
+    fn hear(&mut self, env: &mut ShardEnv<'_>, source: Source, relay: RelayMessage<'_>) {
         let client = self.options.partitioning.then(|| self.unknown_client(&relay)).flatten();
-        if !client.is_some_and(|client| self.early.hold(now.tick(), &client, source, &relay)) {
-            self.carry_out(now, logs, source, relay, out);
+        if !client.is_some_and(|client| self.early.hold(env.now.tick(), &client, source, &relay)) {
+            self.carry_out(env, source, relay);
         }
     }
 
@@ -179,27 +171,18 @@ impl Streaming {
         }
     }
 
-    fn carry_out_early(&mut self, now: &Clock, logs: &mut [SharedLog], requests: Vec<Request>, out: &mut Outbox) {
+    fn carry_out_early(&mut self, env: &mut ShardEnv<'_>, requests: Vec<Request>) {
         for (source, request) in requests {
-            self.carry_out(now, logs, source, RelayMessage::decode(&request).expect("it was encoded here"), out);
+            self.carry_out(env, source, RelayMessage::decode(&request).expect("it was encoded here"));
         }
     }
 
-    fn carry_out(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        source: Source,
-        relay: RelayMessage<'_>,
-        out: &mut Outbox,
-    ) {
+    fn carry_out(&mut self, env: &mut ShardEnv<'_>, source: Source, relay: RelayMessage<'_>) {
         match relay {
-            RelayMessage::Notice(notice) => self.take_notice(now, logs, *notice, out),
-            RelayMessage::FrameFrom { peer, log, frame } => self.take_frame(now, logs, (peer, log), frame, out),
+            RelayMessage::Notice(notice) => self.take_notice(env, *notice),
+            RelayMessage::FrameFrom { peer, log, frame } => self.take_frame(env, (peer, log), frame),
             RelayMessage::FrameTo { peer, session, frame } => {
-                self.with_node((now, logs), out, |node, context| {
-                    node.links.send(source.shard, (peer, session), frame, context.out)
-                });
+                self.with_node(env, |node, context| node.links.send(source.shard, (peer, session), frame, context.out));
             }
             RelayMessage::Publish { .. }
             | RelayMessage::Subscribe { .. }
@@ -210,73 +193,75 @@ impl Streaming {
             RelayMessage::Publish { reply, request } => {
                 if let Some(message) = PubMsg::decode(request) {
                     let (_, log) = self.places.of(message.channel);
-                    self.publish(now, logs, (source, log), (reply, request, &message), out);
+                    self.publish(env, (source, log), (reply, request, &message));
                 }
             }
             RelayMessage::Subscribe { reply, request } => {
                 let Ok(request) = SubscriptionRequest::decode(request) else { return };
                 let channel = request.subject.clone();
                 let Some(home) = self.home_of(channel.as_bytes()) else { return };
-                if self.homes[home].subscribe(context!(self, now, logs[home], out), reply, request).is_err() {
-                    self.await_channel(now, source, (channel.as_bytes(), &relay), out);
+                if self.homes[home].subscribe(context!(self, env, env.logs[home]), reply, request).is_err() {
+                    self.await_channel(env, source, channel.as_bytes(), &relay);
                 }
             }
             RelayMessage::Unsubscribe { reply, request } | RelayMessage::CloseSubscription { reply, request } => {
                 let Ok(request) = UnsubscribeRequest::decode(request) else { return };
                 let Some(home) = self.home_of(request.subject.as_bytes()) else { return };
                 if self.is_led_elsewhere(home, request.subject.as_bytes()) {
-                    return self.await_channel(now, source, (request.subject.as_bytes(), &relay), out);
+                    return self.await_channel(env, source, request.subject.as_bytes(), &relay);
                 }
                 let keeps_durable = matches!(relay, RelayMessage::CloseSubscription { .. });
-                self.homes[home].unsubscribe(context!(self, now, logs[home], out), reply, &request, keeps_durable);
+                self.homes[home].unsubscribe(context!(self, env, env.logs[home]), reply, &request, keeps_durable);
             }
             RelayMessage::Ack { inbox, request } => {
                 let Some(Ack { channel, .. }) = Ack::decode(request) else { return };
                 let Some(home) = self.home_of(channel) else { return };
                 if self.is_led_elsewhere(home, channel) {
-                    return self.await_channel(now, source, (channel, &relay), out);
+                    return self.await_channel(env, source, channel, &relay);
                 }
-                self.homes[home].acknowledged(&mut logs[home].store, now, inbox, request);
+                self.homes[home].acknowledged(&mut env.logs[home].store, env.now, inbox, request);
             }
             RelayMessage::Stranger { reply } => {
                 if let (Some(_), Some(home)) = (&self.clients, self.homes.first_mut()) {
-                    let context = context!(self, now, logs[0], out);
+                    let context = context!(self, env, env.logs[0]);
                     home.send_after(context, home.clients_set(), Pending::NONE, reply, replaced());
                 }
             }
             RelayMessage::Closing(closing) => {
-                out.relay(Some(CLIENT_MANAGER), FROM_SERVICE, |bytes| RelayMessage::Closed(closing).encode(bytes));
+                env.out.relay(Some(CLIENT_MANAGER), FROM_SERVICE, |bytes| RelayMessage::Closed(closing).encode(bytes));
             }
             RelayMessage::Connect { reply, request } => {
                 if let (Some(clients), Some(home)) = (&mut self.clients, self.homes.first_mut()) {
-                    clients.connect(context!(self, now, logs[0], out), home, reply, request);
+                    clients.connect(context!(self, env, env.logs[0]), home, reply, request);
                 }
             }
             RelayMessage::Closed(closing) => {
                 if let (Some(clients), Some(home)) = (&mut self.clients, self.homes.first_mut()) {
-                    clients.closed(context!(self, now, logs[0], out), home, &closing);
+                    clients.closed(context!(self, env, env.logs[0]), home, &closing);
                 }
             }
             RelayMessage::Pinged { id } => {
                 if let Some(clients) = &mut self.clients {
-                    clients.pinged(now.tick(), id);
+                    clients.pinged(env.now.tick(), id);
                 }
             }
             RelayMessage::Up(record) => {
                 self.registry.up(&record);
                 let early = self.early.take(record.id.as_bytes());
-                self.carry_out_early(now, logs, early, out);
+                self.carry_out_early(env, early);
             }
             RelayMessage::Down { id } => {
                 self.registry.down(id);
-                for (home, log) in self.homes.iter_mut().zip(logs) {
-                    home.client_gone(context!(self, now, log, out), id);
+                for (home, log) in self.homes.iter_mut().zip(&mut *env.logs) {
+                    home.client_gone(context!(self, env, log), id);
                 }
             }
             RelayMessage::Silent { id, is_silent } => {
                 self.registry.set_silent(id, is_silent);
                 let presence = self.registry.presence(id, self.reaches_clients());
-                self.homes.iter().zip(logs).for_each(|(home, log)| home.set_presence(&mut log.store, id, presence));
+                for (home, log) in self.homes.iter().zip(&mut *env.logs) {
+                    home.set_presence(&mut log.store, id, presence);
+                }
             }
         }
     }
@@ -304,15 +289,14 @@ impl Streaming {
     #[inline]
     fn publish(
         &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
+        env: &mut ShardEnv<'_>,
         (source, log): (Source, LogId),
         (reply, request, message): (&[u8], &[u8], &PubMsg<'_>),
-        out: &mut Outbox,
     ) {
-        let Some((home, log)) = self.homes.iter_mut().zip(logs).find(|(home, _)| home.log() == log) else { return };
-        if home.publish(context!(self, now, log, out), source, reply, message).is_err() {
-            return self.await_channel(now, source, (message.channel, &RelayMessage::Publish { reply, request }), out);
+        let mut homes = self.homes.iter_mut().zip(&mut *env.logs);
+        let Some((home, log)) = homes.find(|(home, _)| home.log() == log) else { return };
+        if home.publish(context!(self, env, log), source, reply, message).is_err() {
+            return self.await_channel(env, source, message.channel, &RelayMessage::Publish { reply, request });
         }
         self.traffic.in_msgs += 1;
         self.traffic.in_bytes += request.len() as u64;
@@ -320,27 +304,27 @@ impl Streaming {
 
     /// A publish: at home here, or somewhere else.
     #[inline]
-    fn take_publish(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
+    fn take_publish(&mut self, env: &mut ShardEnv<'_>, mail: &ServiceMessage<'_>) {
         let Some(message) = PubMsg::decode(mail.payload).filter(|_| !mail.payload.is_empty()) else {
             tracing::error!("STREAM: Unable to unmarshal PubMsg from {}", Text(mail.subject));
-            return home::acknowledge(out, mail.reply, b"", errors::INVALID_PUBLISH.as_bytes());
+            return home::acknowledge(env.out, mail.reply, b"", errors::INVALID_PUBLISH.as_bytes());
         };
         if !self.serves(message.channel) {
             let is_name = std::str::from_utf8(message.channel).is_ok_and(channel_name_is_valid);
             if !is_name || message.guid.is_empty() {
-                home::acknowledge(out, mail.reply, message.guid, errors::INVALID_PUBLISH.as_bytes());
+                home::acknowledge(env.out, mail.reply, message.guid, errors::INVALID_PUBLISH.as_bytes());
             }
             return;
         }
         let (shard, log) = self.places.of(message.channel);
         if self.options.partitioning && !self.registry.may_publish(message.client_id, message.conn_id) {
             let relay = RelayMessage::Publish { reply: mail.reply, request: mail.payload };
-            self.pass_on(now, logs, mail.source, message.channel, relay, out);
+            self.pass_on(env, mail.source, message.channel, relay);
         } else if shard == self.shard {
-            self.publish(now, logs, (mail.source, log), (mail.reply, mail.payload, &message), out);
+            self.publish(env, (mail.source, log), (mail.reply, mail.payload, &message));
         } else {
             let relay = RelayMessage::Publish { reply: mail.reply, request: mail.payload };
-            out.relay(Some(shard), mail.source, |bytes| relay.encode(bytes));
+            env.out.relay(Some(shard), mail.source, |bytes| relay.encode(bytes));
         }
     }
 
@@ -349,23 +333,23 @@ impl Streaming {
         !self.options.partitioning || std::str::from_utf8(channel).is_ok_and(|name| self.options.serves(name))
     }
 
-    fn take_subscribe(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
+    fn take_subscribe(&mut self, env: &mut ShardEnv<'_>, mail: &ServiceMessage<'_>) {
         let Ok(request) = SubscriptionRequest::decode(mail.payload) else {
             tracing::error!("STREAM: Invalid Subscription request from {}", Text(mail.subject));
-            return home::refuse_subscription(out, mail.reply, errors::INVALID_SUBSCRIBE);
+            return home::refuse_subscription(env.out, mail.reply, errors::INVALID_SUBSCRIBE);
         };
         // What is wrong in any case is refused here, whoever serves the channel.
         if self.serves(request.subject.as_bytes()) || home::check(&request).is_err() {
             let relay = RelayMessage::Subscribe { reply: mail.reply, request: mail.payload };
-            self.pass_on(now, logs, mail.source, request.subject.as_bytes(), relay, out);
+            self.pass_on(env, mail.source, request.subject.as_bytes(), relay);
         }
     }
 
-    fn take_unsubscribe(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
+    fn take_unsubscribe(&mut self, env: &mut ShardEnv<'_>, mail: &ServiceMessage<'_>) {
         let Ok(request) = UnsubscribeRequest::decode(mail.payload) else {
             let action = if mail.tag == UNSUBSCRIBE { "unsub" } else { "sub close" };
             tracing::error!("STREAM: Invalid {action} request from {}", Text(mail.subject));
-            return home::refuse_subscription(out, mail.reply, errors::INVALID_UNSUBSCRIBE);
+            return home::refuse_subscription(env.out, mail.reply, errors::INVALID_UNSUBSCRIBE);
         };
         if !self.serves(request.subject.as_bytes()) {
             return;
@@ -375,7 +359,7 @@ impl Streaming {
             UNSUBSCRIBE => RelayMessage::Unsubscribe { reply, request: payload },
             _ => RelayMessage::CloseSubscription { reply, request: payload },
         };
-        self.pass_on(now, logs, mail.source, request.subject.as_bytes(), relay, out);
+        self.pass_on(env, mail.source, request.subject.as_bytes(), relay);
     }
 
     /// What the client has sent before is on its way to every home; the end goes the same ways.
@@ -410,25 +394,18 @@ impl Streaming {
     }
 
     /// An acknowledgement of a message, an answer to a heartbeat, or a marker.
-    fn take_ack(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        home: usize,
-        mail: &ServiceMessage<'_>,
-        out: &mut Outbox,
-    ) {
+    fn take_ack(&mut self, env: &mut ShardEnv<'_>, home: usize, mail: &ServiceMessage<'_>) {
         let token = home::ack_token(mail.subject);
         if token.first() == Some(&b'h') {
             if let Some(clients) = &mut self.clients {
-                clients.answered(context!(self, now, logs[0], out), token);
+                clients.answered(context!(self, env, env.logs[0]), token);
             }
         } else if token == b"m" {
             if let Some(reach) = &mut self.reach {
                 reach.take_marker(mail.payload);
             }
         } else if let Some(of) = self.homes.get(home) {
-            of.acknowledged(&mut logs[home].store, now, mail.subject, mail.payload);
+            of.acknowledged(&mut env.logs[home].store, env.now, mail.subject, mail.payload);
         }
     }
 }
@@ -506,91 +483,77 @@ impl Streaming {
         self.reach.as_ref()?.paused_until()
     }
 
-    pub(crate) fn message(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
+    pub(crate) fn message(&mut self, env: &mut ShardEnv<'_>, mail: &ServiceMessage<'_>) {
         // No part of the server is a client of NATS Streaming; a marker counts only when it has come back.
         if mail.source.purpose().is_some() {
             return;
         }
         match mail.tag {
             cluster::HELLO..=cluster::REMOVE_NODE => {
-                self.with_node((now, logs), out, |node, context| node.message(context, mail));
+                self.with_node(env, |node, context| node.message(context, mail));
             }
             ..ACKS if !self.is_serving() => {}
             CLUSTER_ACK => {
                 if let Some(Ack { channel, .. }) = Ack::decode(mail.payload) {
                     let relay = RelayMessage::Ack { inbox: mail.subject, request: mail.payload };
-                    self.pass_on(now, logs, mail.source, channel, relay, out);
+                    self.pass_on(env, mail.source, channel, relay);
                 }
             }
-            PUBLISH => self.take_publish(now, logs, mail, out),
-            SUBSCRIBE => self.take_subscribe(now, logs, mail, out),
-            UNSUBSCRIBE | CLOSE_SUBSCRIPTION => self.take_unsubscribe(now, logs, mail, out),
-            CLOSE => self.take_close(mail, out),
+            PUBLISH => self.take_publish(env, mail),
+            SUBSCRIBE => self.take_subscribe(env, mail),
+            UNSUBSCRIBE | CLOSE_SUBSCRIPTION => self.take_unsubscribe(env, mail),
+            CLOSE => self.take_close(mail, env.out),
             CONNECT => {
                 let relay = RelayMessage::Connect { reply: mail.reply, request: mail.payload };
-                out.relay(Some(CLIENT_MANAGER), mail.source, |bytes| relay.encode(bytes));
+                env.out.relay(Some(CLIENT_MANAGER), mail.source, |bytes| relay.encode(bytes));
             }
-            PING => self.take_ping(mail, out),
+            PING => self.take_ping(mail, env.out),
             PARTITION => {
                 if let Some(answer) = partition::answer(&self.options, mail.payload) {
-                    respond(out, mail.reply, &answer);
+                    respond(env.out, mail.reply, &answer);
                 }
             }
-            tag => self.take_ack(now, logs, (tag - ACKS) as usize, mail, out),
+            tag => self.take_ack(env, (tag - ACKS) as usize, mail),
         }
     }
 
-    pub(crate) fn relayed(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        source: Source,
-        relay: &[u8],
-        out: &mut Outbox,
-    ) {
+    pub(crate) fn relayed(&mut self, env: &mut ShardEnv<'_>, source: Source, relay: &[u8]) {
         if let Some(relay) = RelayMessage::decode(relay) {
-            self.hear(now, logs, source, relay, out);
+            self.hear(env, source, relay);
         }
     }
 
-    pub(crate) fn unheard(&mut self, now: &Clock, logs: &mut [SharedLog], number: u64, out: &mut Outbox) {
+    pub(crate) fn unheard(&mut self, env: &mut ShardEnv<'_>, number: u64) {
         if let (Some(clients), Some(home)) = (&mut self.clients, self.homes.first_mut()) {
-            clients.unheard(context!(self, now, logs[0], out), home, number);
+            clients.unheard(context!(self, env, env.logs[0]), home, number);
         }
     }
 
     /// Everything that is due but for deliveries. Returns when there is more.
-    pub(crate) fn turn(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        interest: &mut dyn Interest,
-        stops: bool,
-        out: &mut Outbox,
-    ) -> Option<Tick> {
+    pub(crate) fn turn(&mut self, env: &mut ShardEnv<'_>, interest: &mut dyn Interest, stops: bool) -> Option<Tick> {
         let is_node = self.clustered.is_some() && !stops;
-        let of_cluster = is_node.then(|| self.begin_cluster_turn(now, logs, interest, out)).flatten();
-        if self.reach.as_mut().is_some_and(|reach| reach.has_changed(interest, out)) {
-            self.review_presence(logs);
+        let of_cluster = is_node.then(|| self.begin_cluster_turn(env, interest)).flatten();
+        if self.reach.as_mut().is_some_and(|reach| reach.has_changed(interest, env.out)) {
+            self.review_presence(env.logs);
         }
         if let Some((reach, home)) = self.reach.as_mut().zip(self.homes.first()) {
-            reach.send_marker(now.tick(), || home.marker_subject(), out);
+            reach.send_marker(env.now.tick(), || home.marker_subject(), env.out);
         }
         if !stops {
-            let overdue = self.early.take_overdue(now.tick());
-            self.carry_out_early(now, logs, overdue, out);
+            let overdue = self.early.take_overdue(env.now.tick());
+            self.carry_out_early(env, overdue);
         }
         let mut deadline = None;
         if !stops
             && self.reaches_clients()
             && let (Some(clients), Some(home)) = (&mut self.clients, self.homes.first_mut())
         {
-            clients.turn(context!(self, now, logs[0], out), home);
+            clients.turn(context!(self, env, env.logs[0]), home);
             deadline = clients.deadline();
         }
-        for (home, log) in self.homes.iter_mut().zip(logs) {
-            let next = home.turn(context!(self, now, log, out));
-            let admission = home.admit_newcomers(context!(self, now, log, out), interest);
+        for (home, log) in self.homes.iter_mut().zip(&mut *env.logs) {
+            let next = home.turn(context!(self, env, log));
+            let admission = home.admit_newcomers(context!(self, env, log), interest);
             deadline = [deadline, next, admission].into_iter().flatten().min();
         }
         [deadline, of_cluster, self.early.deadline().filter(|_| !stops)].into_iter().flatten().min()

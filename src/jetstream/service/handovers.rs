@@ -1,10 +1,10 @@
 //! What a shard does while a stream changes its leader.
 
-use super::{Hop, JetStream, ShardEnv};
+use super::{Hop, JetStream};
 use crate::base::server_id::ServerId;
 use crate::jetstream::home::{Context, HandoverFrame, Home, Released, StoreView};
 use crate::jetstream::relay::{HandoverNews, RelayMessage};
-use crate::shard::service::{ShardControl, Source, Surroundings};
+use crate::shard::service::{ShardControl, ShardEnv, Source, Surroundings};
 use crate::storage::shared::PlaceKey;
 
 impl JetStream {

@@ -22,7 +22,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::shard;
 use crate::shard::memory::Figures;
 use crate::shard::service::{
-    Due, LagState, Letter, Outbox, Purpose, RouteEvent, ServiceMessage, ShardControl, Source, StreamOutcome,
+    Due, LagState, Letter, Outbox, Purpose, RouteEvent, ServiceMessage, ShardControl, ShardEnv, Source, StreamOutcome,
     Subscription, Surroundings,
 };
 use crate::storage::consumer::Consumer;
@@ -77,14 +77,6 @@ pub(crate) struct JetStream {
     new_pauses: Vec<u64>,
     /// What [waits](JetStream::is_early) for the next configuration.
     early_relays: Vec<(Source, Box<[u8]>)>,
-}
-
-/// What a shard lends to its [`JetStream`] for one call.
-pub(crate) struct ShardEnv<'a> {
-    pub(crate) now: &'a Clock,
-    /// In the order of the homes.
-    pub(crate) logs: &'a mut [SharedLog],
-    pub(crate) out: &'a mut Outbox,
 }
 
 /// What acknowledgements of one consumer have in common.

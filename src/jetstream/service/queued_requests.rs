@@ -1,6 +1,6 @@
 //! The way of requests through the [queue](crate::jetstream::request_queue).
 
-use super::{JetStream, ShardEnv};
+use super::JetStream;
 use crate::base::work::WorkMeter;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
@@ -9,7 +9,7 @@ use crate::jetstream::cluster::Mode;
 use crate::jetstream::home::{Context, Kept, Request, Requester, StoreView, refuse};
 use crate::jetstream::request_queue::{Target, Verdict, is_queued};
 use crate::jetstream::update_barriers::Clearance;
-use crate::shard::service::Outbox;
+use crate::shard::service::{Outbox, ShardEnv};
 
 impl JetStream {
     /// Serves a request at once, or when its account has its next share.

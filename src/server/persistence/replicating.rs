@@ -4,8 +4,8 @@
 //! anything else does, so that it never takes a follower for a leader.
 
 use crate::base::server_id::ServerId;
-use crate::jetstream::{JetStream, ShardEnv};
-use crate::shard::service::{Due, Outbox, Source, Surroundings};
+use crate::jetstream::JetStream;
+use crate::shard::service::{Due, Outbox, ShardEnv, Source, Surroundings};
 use crate::storage::log::LogId;
 use crate::storage::replication::{self, FRAME_KINDS, Transport};
 use crate::storage::shared::{PlaceKey, Places, SharedLog};

@@ -8,13 +8,13 @@ use super::replicating::{RELAYED_FRAME, Replicating};
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
-use crate::jetstream::{self, JetStream, ShardEnv};
+use crate::jetstream::{self, JetStream};
 use crate::monitor::{LogReport, ServiceReport, ServiceWant};
 use crate::shard::Config;
 use crate::shard::memory::{Budget, Figures, Use};
 use crate::shard::service::{
-    Due, Joined, LagState, Outbox, Roster, RouteEvent, Service, ServiceMessage, Source, StreamOutcome, Subscription,
-    Surroundings,
+    Due, Joined, LagState, Outbox, Roster, RouteEvent, Service, ServiceMessage, ShardEnv, Source, StreamOutcome,
+    Subscription, Surroundings,
 };
 use crate::shard::snapshot::{Fault, Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
@@ -67,7 +67,7 @@ impl Service for Persistence {
                 jetstream.message(&mut ShardEnv { now, logs: &mut self.logs, out }, mail);
             }
         } else if let Some(streaming) = &mut self.streaming {
-            streaming.message(now, &mut self.logs, mail, out);
+            streaming.message(&mut ShardEnv { now, logs: &mut self.logs, out }, mail);
         }
     }
 
@@ -100,7 +100,7 @@ impl Service for Persistence {
                 jetstream.relayed(&mut ShardEnv { now, logs: &mut self.logs, out }, source, said);
             }
         } else if let Some(streaming) = &mut self.streaming {
-            streaming.relayed(now, &mut self.logs, source, said, out);
+            streaming.relayed(&mut ShardEnv { now, logs: &mut self.logs, out }, source, said);
         }
     }
 
@@ -132,7 +132,7 @@ impl Service for Persistence {
 
     fn unheard(&mut self, now: &Clock, number: u64, out: &mut Outbox) {
         if let Some(streaming) = &mut self.streaming {
-            streaming.unheard(now, &mut self.logs, number, out);
+            streaming.unheard(&mut ShardEnv { now, logs: &mut self.logs, out }, number);
         }
     }
 
@@ -167,27 +167,25 @@ impl Service for Persistence {
         if let Some(mut replicating) = self.replicating(now, out) {
             replicating.begin_turn();
         }
-        let (logs, stops) = (&mut self.logs, self.stops);
-        let streaming =
-            self.streaming.as_mut().and_then(|streaming| streaming.turn(now, logs, around.interest, stops, out));
+        let (env, stops) = (&mut ShardEnv { now, logs: &mut self.logs, out }, self.stops);
+        let streaming = self.streaming.as_mut().and_then(|streaming| streaming.turn(env, around.interest, stops));
         let paused_until = self.streaming.as_ref().and_then(Streaming::paused_until);
         around.may_deliver &= paused_until.is_none();
         if let Some(streaming) = self.streaming.as_mut().filter(|streaming| streaming.node_id().is_none()) {
-            for place in 0..logs.len() {
+            for place in 0..env.logs.len() {
                 let changes = streaming.take_changes(place);
                 if let Some(jetstream) = self.jetstream.as_mut().filter(|_| !changes.is_empty()) {
-                    jetstream.channels_changed(&mut ShardEnv { now, logs, out }, place, changes);
+                    jetstream.channels_changed(env, place, changes);
                 }
             }
         }
-        let jetstream =
-            self.jetstream.as_mut().and_then(|jetstream| jetstream.turn(&mut ShardEnv { now, logs, out }, around));
+        let jetstream = self.jetstream.as_mut().and_then(|jetstream| jetstream.turn(env, around));
         let mut due = Due { again: false, deadline: [streaming, paused_until, jetstream].into_iter().flatten().min() };
         if let Some(mut replicating) = self.replicating(now, out) {
             replicating.end_turn(around, &mut due);
         }
         if let Some(streaming) = self.streaming.as_mut().filter(|_| !stops) {
-            streaming.end_cluster_turn(now, &mut self.logs, &mut due, out);
+            streaming.end_cluster_turn(&mut ShardEnv { now, logs: &mut self.logs, out }, &mut due);
         }
         for (index, (log, size)) in self.logs.iter_mut().zip(&mut self.cache_sizes).enumerate() {
             let streaming = self.streaming.as_mut().map(|streaming| streaming.outlet(index));

@@ -76,6 +76,7 @@ use crate::shard::routing::crossing::Awaited;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
+use crate::storage::shared::SharedLog;
 
 /// The sender of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -197,6 +198,14 @@ impl Joined {
         let is_one = !second.is_empty() && memchr::memchr(b'.', token).is_none();
         is_one.then(|| [self.prefix, first, b".", second].concat())
     }
+}
+
+/// What a shard's service lends to JetStream or NATS Streaming for one call.
+pub(crate) struct ShardEnv<'a> {
+    pub(crate) now: &'a Clock,
+    /// In the order of the homes.
+    pub(crate) logs: &'a mut [SharedLog],
+    pub(crate) out: &'a mut Outbox,
 }
 
 /// When a service's next turn is due.

@@ -6,7 +6,7 @@ use super::{CLUSTER_ACK, Streaming};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
-use crate::shard::service::{Due, Interest, Outbox, ShardControl, Source, Subscription};
+use crate::shard::service::{Due, Interest, Outbox, ShardControl, ShardEnv, Source, Subscription};
 use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::Event;
 use crate::storage::shared::{ChannelChange, SharedLog};
@@ -67,100 +67,94 @@ impl Streaming {
     /// Lets the node work, if it is of this shard, and has the service begin or end as it says.
     pub(super) fn with_node<T>(
         &mut self,
-        (now, logs): (&Clock, &mut [SharedLog]),
-        out: &mut Outbox,
+        env: &mut ShardEnv<'_>,
         work: impl FnOnce(&mut StreamingNode, &mut Context<'_>) -> T,
     ) -> Option<T> {
         let node = self.clustered.as_mut()?.node.as_mut()?;
+        let ShardEnv { now, logs, out } = env;
         let context = &mut Context { now, options: &self.options, places: &self.places, log: &mut logs[0], out };
         let result = work(node, context);
         match node.meta.id().filter(|_| node.serves()) {
             Some(of) if self.clients.is_none() => {
                 self.homes[0].keep_clients_in(of);
-                let records = self.homes[0].clients(&logs[0].store);
-                records.iter().for_each(|record| RelayMessage::Up(record.clone()).broadcast(out));
-                self.clients = Some(ClientManager::new(now, &self.options, self.places.shards(), records));
-                Notice::Serve.send(None, out);
+                let records = self.homes[0].clients(&env.logs[0].store);
+                records.iter().for_each(|record| RelayMessage::Up(record.clone()).broadcast(env.out));
+                self.clients = Some(ClientManager::new(env.now, &self.options, self.places.shards(), records));
+                Notice::Serve.send(None, env.out);
                 tracing::info!("STREAM: finished leader promotion actions");
             }
-            None if self.clients.take().is_some() => Notice::Retire.send(None, out),
+            None if self.clients.take().is_some() => Notice::Retire.send(None, env.out),
             _ => {}
         }
         Some(result)
     }
 
     /// Takes a frame of a peer.
-    pub(super) fn take_frame(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        (peer, log): (ServerId, LogId),
-        frame: &[u8],
-        out: &mut Outbox,
-    ) {
-        let Some(place) = logs.iter().position(|known| known.id == log) else { return };
-        let SharedLog { groups, store, .. } = &mut logs[place];
-        groups.receive(now, store, peer, frame);
-        self.take_events(now, logs, place, out);
+    pub(super) fn take_frame(&mut self, env: &mut ShardEnv<'_>, (peer, log): (ServerId, LogId), frame: &[u8]) {
+        let Some(place) = env.logs.iter().position(|known| known.id == log) else { return };
+        let SharedLog { groups, store, .. } = &mut env.logs[place];
+        groups.receive(env.now, store, peer, frame);
+        self.take_events(env, place);
     }
 
-    pub(super) fn take_notice(&mut self, now: &Clock, logs: &mut [SharedLog], notice: Notice, out: &mut Outbox) {
+    pub(super) fn take_notice(&mut self, env: &mut ShardEnv<'_>, notice: Notice) {
         match notice {
             Notice::Link { peer, session } => {
                 let was_up = self.clustered().links.set(peer, session);
                 for is_up in [was_up.then_some(false), session.map(|_| true)].into_iter().flatten() {
-                    for place in 0..logs.len() {
-                        let SharedLog { groups, store, .. } = &mut logs[place];
-                        groups.link_changed(now, store, peer, is_up);
-                        self.take_events(now, logs, place, out);
+                    for place in 0..env.logs.len() {
+                        let SharedLog { groups, store, .. } = &mut env.logs[place];
+                        groups.link_changed(env.now, store, peer, is_up);
+                        self.take_events(env, place);
                     }
                 }
             }
             Notice::Received { peer, bytes } => self.clustered().links.received(peer, bytes),
             Notice::Assign { entry, birth, servers } => {
                 let place = self.home_of(entry.name.as_bytes()).expect("it is told to the channel's shard");
-                let (options, log) = (self.options.clone(), (place, &mut logs[place]));
-                if let Some(led) = self.clustered().replicas.assign((now, &options), log, entry, (birth, &servers)) {
-                    self.take_over(now, logs, led, out);
+                let (options, log) = (self.options.clone(), (place, &mut env.logs[place]));
+                if let Some(led) = self.clustered().replicas.assign((env.now, &options), log, entry, (birth, &servers))
+                {
+                    self.take_over(env, led);
                 }
             }
             Notice::Withdraw { name, number } => {
                 let place = self.home_of(name.as_bytes()).expect("it is told to the channel's shard");
                 if self.clustered().replicas.is_unborn(&name, number) {
-                    refuse_all(self.take_waiting(&name), errors::NO_LEADER, out);
+                    refuse_all(self.take_waiting(&name), errors::NO_LEADER, env.out);
                 }
-                if let Some(of) = self.clustered().replicas.withdraw((place, &mut logs[place]), &name, number) {
-                    self.homes[place].delete_replica(now, &mut logs[place].store, of);
+                if let Some(of) = self.clustered().replicas.withdraw((place, &mut env.logs[place]), &name, number) {
+                    self.homes[place].delete_replica(env.now, &mut env.logs[place].store, of);
                 }
                 let waiting = self.take_waiting(&name);
-                self.carry_out_early(now, logs, waiting, out);
+                self.carry_out_early(env, waiting);
             }
-            Notice::Refuse { name, error } => refuse_all(self.take_waiting(&name), &error, out),
-            Notice::Goal { revision, voters } => self.clustered().replicas.set_goal(logs, revision, voters),
+            Notice::Refuse { name, error } => refuse_all(self.take_waiting(&name), &error, env.out),
+            Notice::Goal { revision, voters } => self.clustered().replicas.set_goal(env.logs, revision, voters),
             Notice::Version(version) => {
-                logs.iter_mut().for_each(|log| log.groups.raise_version(now, &mut log.store, version))
+                env.logs.iter_mut().for_each(|log| log.groups.raise_version(env.now, &mut log.store, version))
             }
-            Notice::Calendar(steering) => out.control(ShardControl::SteerClock(steering)),
+            Notice::Calendar(steering) => env.out.control(ShardControl::SteerClock(steering)),
             Notice::SetAside { name, number } => {
                 let place = self.home_of(name.as_bytes()).expect("it is told to the channel's shard");
-                if let Some(of) = self.clustered().replicas.forget(&logs[place], &name, number) {
-                    self.supersede(now, (place, &mut logs[place]), of);
+                if let Some(of) = self.clustered().replicas.forget(&env.logs[place], &name, number) {
+                    self.supersede(env.now, (place, &mut env.logs[place]), of);
                 }
             }
-            Notice::AskSettled { round } if self.clustered().replicas.is_settled(now, logs) => {
-                Notice::Settled { round }.send(Some(NODE_SHARD), out);
+            Notice::AskSettled { round } if self.clustered().replicas.is_settled(env.now, env.logs) => {
+                Notice::Settled { round }.send(Some(NODE_SHARD), env.out);
             }
             Notice::AskSettled { .. } => {}
-            Notice::Leader(leader) => self.clustered().replicas.set_leader(now, leader),
-            Notice::Serve => self.serve(now, logs, out),
-            Notice::Retire => self.retire(logs, out),
+            Notice::Leader(leader) => self.clustered().replicas.set_leader(env.now, leader),
+            Notice::Serve => self.serve(env),
+            Notice::Retire => self.retire(env.logs, env.out),
             Notice::Create { .. }
             | Notice::Born { .. }
             | Notice::Closed { .. }
             | Notice::Unfit
             | Notice::Lagging { .. }
             | Notice::Settled { .. } => {
-                self.with_node((now, logs), out, |node, context| node.notice(context, notice));
+                self.with_node(env, |node, context| node.notice(context, notice));
             }
         }
     }
@@ -180,14 +174,14 @@ impl Streaming {
         [acks].into_iter().chain(self.request_subscriptions().into_iter().rev())
     }
 
-    fn serve(&mut self, now: &Clock, logs: &mut [SharedLog], out: &mut Outbox) {
+    fn serve(&mut self, env: &mut ShardEnv<'_>) {
         self.clustered().is_serving = true;
-        self.leader_subscriptions().for_each(|subscription| out.subscribe(&subscription));
-        for (home, log) in self.homes.iter_mut().zip(&mut *logs) {
-            home.drop_strangers(context!(self, now, log, out));
+        self.leader_subscriptions().for_each(|subscription| env.out.subscribe(&subscription));
+        for (home, log) in self.homes.iter_mut().zip(&mut *env.logs) {
+            home.drop_strangers(context!(self, env, log));
         }
-        self.review_presence(logs);
-        self.clustered().replicas.led().into_iter().for_each(|replica| self.take_over(now, logs, replica, out));
+        self.review_presence(env.logs);
+        self.clustered().replicas.led().into_iter().for_each(|replica| self.take_over(env, replica));
     }
 
     /// Requests that wait get no answer: the next leader may have had them too.
@@ -199,18 +193,18 @@ impl Streaming {
     }
 
     /// Gives a home a channel that is led here, if this node serves, and the requests that have waited for it.
-    fn take_over(&mut self, now: &Clock, logs: &mut [SharedLog], (place, of): (usize, StreamId), out: &mut Outbox) {
+    fn take_over(&mut self, env: &mut ShardEnv<'_>, (place, of): (usize, StreamId)) {
         let Some(Clustered { replicas, is_serving: true, .. }) = self.clustered.as_deref() else { return };
-        let Some(entry) = replicas.entry(&logs[place], of) else { return };
+        let Some(entry) = replicas.entry(&env.logs[place], of) else { return };
         if entry.is_unborn() {
-            return Notice::Born { number: entry.number }.send(Some(NODE_SHARD), out);
+            return Notice::Born { number: entry.number }.send(Some(NODE_SHARD), env.out);
         }
         let (name, is_reached) = (entry.name.clone(), self.reaches_clients());
         let presence = |client: &str| self.registry.presence(client, is_reached);
-        self.homes[place].take_over(context!(self, now, logs[place], out), of, presence);
+        self.homes[place].take_over(context!(self, env, env.logs[place]), of, presence);
         if self.homes[place].has_channel(name.as_bytes()) {
             let waiting = self.take_waiting(&name);
-            self.carry_out_early(now, logs, waiting, out);
+            self.carry_out_early(env, waiting);
         }
     }
 
@@ -229,51 +223,51 @@ impl Streaming {
     /// Keeps a request until its channel is led here, and has that created if the cluster lacks it.
     pub(super) fn await_channel(
         &mut self,
-        now: &Clock,
+        env: &mut ShardEnv<'_>,
         source: Source,
-        (channel, request): (&[u8], &RelayMessage<'_>),
-        out: &mut Outbox,
+        channel: &[u8],
+        request: &RelayMessage<'_>,
     ) {
         let (name, waiting) = (String::from_utf8_lossy(channel), &mut self.clustered().waiting);
         let key = name.to_lowercase().into_bytes();
         let is_first = !waiting.has(&key);
-        if !waiting.hold(now.tick(), &key, source, request) {
-            refuse(request, errors::NO_LEADER, out);
+        if !waiting.hold(env.now.tick(), &key, source, request) {
+            refuse(request, errors::NO_LEADER, env.out);
         } else if is_first && matches!(request, RelayMessage::Publish { .. } | RelayMessage::Subscribe { .. }) {
-            Notice::Create { name: name.into_owned() }.send(Some(NODE_SHARD), out);
+            Notice::Create { name: name.into_owned() }.send(Some(NODE_SHARD), env.out);
         }
     }
 
     /// One at a time, as a notice may remove a group, and the events of that with it.
-    fn take_events(&mut self, now: &Clock, logs: &mut [SharedLog], place: usize, out: &mut Outbox) {
-        while let Some(event) = logs[place].groups.take_event() {
+    fn take_events(&mut self, env: &mut ShardEnv<'_>, place: usize) {
+        while let Some(event) = env.logs[place].groups.take_event() {
             let of = event.of();
             if matches!(event, Event::Follows(_)) {
                 self.homes[place].abandon(of);
             }
             if place == 0 && self.clustered().node.as_ref().is_some_and(|node| node.meta.id() == Some(of)) {
-                self.with_node((now, logs), out, |node, context| node.group_event(context, event));
+                self.with_node(env, |node, context| node.group_event(context, event));
                 continue;
             }
             match event {
                 Event::Leads(_) => {
-                    self.clustered().replicas.elected(now, &mut logs[place], (place, of));
-                    self.take_over(now, logs, (place, of), out);
+                    self.clustered().replicas.elected(env.now, &mut env.logs[place], (place, of));
+                    self.take_over(env, (place, of));
                 }
                 Event::Yields(_) | Event::Follows(_) => {
-                    self.homes[place].give_up(&mut logs[place].store, of);
+                    self.homes[place].give_up(&mut env.logs[place].store, of);
                     // The channel would be handed back, so the service goes too.
                     if self.clustered().replicas.deposed((place, of)) && matches!(event, Event::Yields(_)) {
-                        Notice::Unfit.send(Some(NODE_SHARD), out);
+                        Notice::Unfit.send(Some(NODE_SHARD), env.out);
                     }
                 }
                 Event::QuorumLost(_) => {
-                    let name = logs[place].store.stream_meta(of).and_then(home::channel_of).unwrap_or_default();
+                    let name = env.logs[place].store.stream_meta(of).and_then(home::channel_of).unwrap_or_default();
                     tracing::warn!(
                         "STREAM: Channel {name:?} has no leader and stores nothing; check that a majority of nodes is connected"
                     );
                 }
-                Event::Superseded(_) => self.supersede(now, (place, &mut logs[place]), of),
+                Event::Superseded(_) => self.supersede(env.now, (place, &mut env.logs[place]), of),
                 Event::HandoverPlanned(_)
                 | Event::Drained(_)
                 | Event::LeaderChanged(_)
@@ -284,44 +278,38 @@ impl Streaming {
     }
 
     /// Before the turns of the homes, which then answer what was committed. Returns when there is more to do.
-    pub(super) fn begin_cluster_turn(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        interest: &mut dyn Interest,
-        out: &mut Outbox,
-    ) -> Option<Tick> {
-        for place in 0..logs.len() {
-            let SharedLog { groups, store, .. } = &mut logs[place];
-            groups.begin_turn(now, store);
-            self.take_events(now, logs, place, out);
+    pub(super) fn begin_cluster_turn(&mut self, env: &mut ShardEnv<'_>, interest: &mut dyn Interest) -> Option<Tick> {
+        for place in 0..env.logs.len() {
+            let SharedLog { groups, store, .. } = &mut env.logs[place];
+            groups.begin_turn(env.now, store);
+            self.take_events(env, place);
         }
-        let node = self.with_node((now, logs), out, |node, context| node.turn(context, interest)).flatten();
+        let node = self.with_node(env, |node, context| node.turn(context, interest)).flatten();
         let Clustered { replicas, waiting, is_serving, .. } = self.clustered.as_deref_mut()?;
-        refuse_all(waiting.take_overdue(now.tick()), errors::NO_LEADER, out);
-        let look = is_serving.then(|| replicas.look_for_lag(now, &self.places, logs, out)).flatten();
-        [node, look, replicas.turn(now, logs, &self.homes), waiting.deadline()].into_iter().flatten().min()
+        refuse_all(waiting.take_overdue(env.now.tick()), errors::NO_LEADER, env.out);
+        let look = is_serving.then(|| replicas.look_for_lag(env.now, &self.places, env.logs, env.out)).flatten();
+        [node, look, replicas.turn(env.now, env.logs, &self.homes), waiting.deadline()].into_iter().flatten().min()
     }
 
     /// After the turns of the homes, and before those of the stores, which then write the new entries.
-    pub(crate) fn end_cluster_turn(&mut self, now: &Clock, logs: &mut [SharedLog], due: &mut Due, out: &mut Outbox) {
-        for place in 0..logs.len() {
+    pub(crate) fn end_cluster_turn(&mut self, env: &mut ShardEnv<'_>, due: &mut Due) {
+        for place in 0..env.logs.len() {
             let Some(Clustered { links, replicas, .. }) = self.clustered.as_deref_mut() else { return };
             for change in self.homes[place].take_changes() {
                 if let ChannelChange::Deleted(of) = change
-                    && let Some(entry) = replicas.entry(&logs[place], of)
+                    && let Some(entry) = replicas.entry(&env.logs[place], of)
                 {
-                    Notice::Closed { number: entry.number }.send(Some(NODE_SHARD), out);
+                    Notice::Closed { number: entry.number }.send(Some(NODE_SHARD), env.out);
                 }
             }
-            let SharedLog { groups, store, .. } = &mut logs[place];
-            let next = groups.end_turn(now, store, &mut links.transport(out));
+            let SharedLog { groups, store, .. } = &mut env.logs[place];
+            let next = groups.end_turn(env.now, store, &mut links.transport(env.out));
             due.again |= next.again;
             due.deadline = due.deadline.into_iter().chain(next.deadline).min();
-            self.take_events(now, logs, place, out);
+            self.take_events(env, place);
         }
         let node = self.clustered.as_ref().and_then(|clustered| clustered.node.as_ref());
-        due.again |= node.is_some_and(|node| node.meta.has_changes(&logs[0]));
+        due.again |= node.is_some_and(|node| node.meta.has_changes(&env.logs[0]));
     }
 
     /// The replicas of a log that the directory has.
