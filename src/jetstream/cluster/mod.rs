@@ -299,6 +299,10 @@ struct Profile {
     untold_accounts: BTreeMap<String, bool>,
     oversized: OversizedAccounts,
     reporter: Reporter,
+    /// Servers that are to be told all about this one.
+    owed: Vec<ServerId>,
+    /// Meta leaders that know what this server wants of them.
+    briefed: Vec<ServerId>,
 }
 
 /// What the catalog's shard has been told.
@@ -408,10 +412,10 @@ impl Cluster {
 
     pub(super) fn link_changed(&mut self, context: &mut MetaContext<'_>, id: ServerId, is_up: bool) {
         self.needs_review = true;
-        self.peers.briefed.retain(|leader| *leader != id);
+        self.profile.briefed.retain(|leader| *leader != id);
         if is_up {
             self.peers.entry(id).is_linked = true;
-            self.peers.owed.push(id);
+            self.profile.owed.push(id);
             self.peers.send(id, &Message::Linked, context.out);
             self.ask_time(context, id);
         } else if let Some(peer) = self.peers.remove(id) {
@@ -441,11 +445,8 @@ impl Cluster {
                 if let Some((account, status)) = context.server.accounts.system().zip(status) {
                     system::announce(context, account, self.peers.me, &status);
                 }
-                if let Some(ahead) = self
-                    .peers
-                    .far_ahead_of(self.profile.accounts.len())
-                    .filter(|_| context.server.accounts.is_loading())
-                {
+                let ahead = self.peers.far_ahead_of(self.profile.accounts.len());
+                if let Some(ahead) = ahead.filter(|_| context.server.accounts.is_loading()) {
                     // Requests in the accounts that it lacks do not reach it. Without a successor they wait for the loading.
                     _ = self.meta.step_down(context.now, context.log, Some(ahead));
                 }
@@ -504,9 +505,9 @@ impl Cluster {
         let Some(message) = self.peers.entry(from).pieces.add(frame) else { return };
         match message {
             Message::Linked => {
-                self.peers.briefed.retain(|leader| *leader != from);
-                self.peers.owed.retain(|owed| *owed != from);
-                self.peers.owed.push(from);
+                self.profile.briefed.retain(|leader| *leader != from);
+                self.profile.owed.retain(|owed| *owed != from);
+                self.profile.owed.push(from);
                 self.ask_time(context, from);
                 self.needs_review = true;
             }
@@ -538,9 +539,9 @@ impl Cluster {
                 // In a handover the successor may be heard first.
                 let paused = gained.iter().filter(|number| self.handovers.is_paused(**number));
                 for stream in paused.filter_map(|number| self.directory.assignment(*number)) {
-                    self.peers
-                        .leaders(stream)
-                        .for_each(|leader| self.requests.failovers.resigned(stream.number, leader));
+                    for leader in self.peers.leaders(stream) {
+                        self.requests.failovers.resigned(stream.number, leader);
+                    }
                 }
                 self.requests.failovers.led(context, &self.directory, from, &gained);
                 self.handovers.led(context, &gained);
@@ -655,7 +656,7 @@ impl Cluster {
     fn greeted(&mut self, context: &mut MetaContext<'_>, from: ServerId, hello: Hello) {
         self.needs_review = true;
         if !hello.is_meta_leader {
-            self.peers.briefed.retain(|leader| *leader != from);
+            self.profile.briefed.retain(|leader| *leader != from);
         } else if self.peers.hello(from).is_none_or(|former| !former.is_meta_leader) {
             self.handovers.led(context, &[META_GROUP]);
         }
@@ -710,11 +711,11 @@ impl Cluster {
                     self.directory.assignment(changes.number).into_iter().flat_map(|it| it.servers.iter().copied());
                 Message::Pulls(changes).send(self.peers.me, servers, context.out);
             }
-            HomeReport::Stalled { number, is_stalled } => self
-                .directory
-                .record(number)
-                .into_iter()
-                .for_each(|it| self.requests.mirrors.set_stalled(it, is_stalled)),
+            HomeReport::Stalled { number, is_stalled } => {
+                if let Some(stream) = self.directory.record(number) {
+                    self.requests.mirrors.set_stalled(stream, is_stalled);
+                }
+            }
             HomeReport::Opening(number) => self.peers.broadcast(&Message::Opening(number), context.out),
             HomeReport::Relocated(arrival) => record(Topic::Arrival, arrival.number, Message::Relocated(arrival)),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), context.out),
@@ -1129,7 +1130,7 @@ impl Cluster {
         } else if !switched.is_empty() {
             self.peers.broadcast(&Message::Accounts(switched), context.out);
         }
-        for to in std::mem::take(&mut self.peers.owed) {
+        for to in std::mem::take(&mut self.profile.owed) {
             self.peers.send(to, &hello(), context.out);
             if self.meta.id().is_some() {
                 self.peers.send(to, &Message::Claims(self.requests.claims.all(context.now.tick())), context.out);
@@ -1140,9 +1141,9 @@ impl Cluster {
                 self.peers.send(to, &usage, context.out);
             }
         }
-        for leader in Vec::from_iter(self.peers.meta_leaders()) {
-            if !self.peers.briefed.contains(&leader) {
-                self.peers.briefed.push(leader);
+        for leader in self.peers.meta_leaders() {
+            if !self.profile.briefed.contains(&leader) {
+                self.profile.briefed.push(leader);
                 self.replicas.brief(&self.peers, leader, context.out);
                 self.succession.brief(&self.peers, leader, context.out);
                 self.definitions.repeat();

@@ -36,16 +36,11 @@ pub(super) struct Peers {
     /// The id of the cluster, once this server is in one.
     pub(super) cluster: Option<u32>,
     all: BTreeMap<ServerId, Peer>,
-    /// Servers that are to be told all about this one.
-    pub(super) owed: Vec<ServerId>,
-    /// Meta leaders that know what this server wants of them.
-    pub(super) briefed: Vec<ServerId>,
 }
 
 impl Peers {
     pub(super) fn new(cluster: Option<u32>) -> Self {
-        let (me, boot) = (ServerId::of(""), fastrand::u64(1..));
-        Self { me, boot, cluster, all: BTreeMap::new(), owed: Vec::new(), briefed: Vec::new() }
+        Self { me: ServerId::of(""), boot: fastrand::u64(1..), cluster, all: BTreeMap::new() }
     }
 
     /// That of this server comes with its first configuration, before anything is heard.
