@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 use super::config::AckPolicy;
 use super::event::{Event, TerminatedBy};
 use super::ledger::PendingAck;
-use super::recipients::members::Presence;
 use super::redelivery::Delay;
 use super::state::{Consumer, Pair};
 use crate::base::clock::{Clock, Tick};
@@ -183,12 +182,6 @@ impl Consumer {
         let Some(member) = self.members.owner(owner) else { return };
         debug_assert!(member.pending > 0, "member {owner} gives back a message, and holds none");
         member.pending -= 1;
-        if member.pending == 0
-            && member.presence == Presence::Draining
-            && let Some(id) = self.members.id(owner)
-        {
-            self.events.push(Event::Drained(id));
-        }
     }
 
     /// The floor goes up to just below the lowest unacknowledged message, or to the last delivery.

@@ -1,6 +1,5 @@
 //! What a consumer tells besides its answers.
 
-use super::recipients::members::MemberId;
 use super::recipients::requests::RequestId;
 
 /// Something that happened. Taken with [`super::Consumer::drain_events`], in the order in which they happened.
@@ -45,8 +44,6 @@ pub enum Event {
         /// Bytes it could still take; zero if it set no limit.
         bytes_left: u64,
     },
-    /// A member that takes no more messages has none left to acknowledge.
-    Drained(MemberId),
     /// There has been no member and no pull request for as long as the configuration allows.
     Inactive,
 }

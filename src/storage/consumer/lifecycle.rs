@@ -1,7 +1,7 @@
 //! Members come and go, pull requests come, the configuration changes.
 
 use super::config::{Config, Invalid, OnReturn, Sharing};
-use super::event::{Ended, Event};
+use super::event::Ended;
 use super::ledger::NOBODY;
 use super::recipients::members::{MemberId, Presence, Terms};
 use super::recipients::pace::Bucket;
@@ -114,17 +114,7 @@ impl Consumer {
 
     /// Says what a member can take. Returns false if it has left.
     pub(crate) fn set_presence(&mut self, id: MemberId, presence: Presence) -> bool {
-        let Some(member) = self.members.get_mut(id) else { return false };
-        member.presence = presence;
-        if presence == Presence::Draining && member.pending == 0 {
-            self.events.push(Event::Drained(id));
-        }
-        true
-    }
-
-    /// Changes how many unacknowledged messages a member may hold. Returns false if it has left.
-    pub fn set_credit(&mut self, id: MemberId, credit: u32) -> bool {
-        self.members.get_mut(id).map(|member| member.credit = credit).is_some()
+        self.members.get_mut(id).map(|member| member.presence = presence).is_some()
     }
 
     /// How many unacknowledged messages a member holds, and how many it may. `None` if it has left.

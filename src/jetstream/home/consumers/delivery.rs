@@ -211,7 +211,7 @@ impl Outlet<'_> {
             Event::Inactive if self.server.options.is_importing => {}
             Event::Inactive => self.home.consumers.inactive.push(consumer),
             // Told where the client says it.
-            Event::Terminated { .. } | Event::Acknowledged { .. } | Event::Drained(_) => {}
+            Event::Terminated { .. } | Event::Acknowledged { .. } => {}
         }
     }
 }

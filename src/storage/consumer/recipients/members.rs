@@ -39,8 +39,6 @@ pub enum Presence {
     Suspended,
     /// Nothing for the moment: what was sent to it has not left yet.
     Held,
-    /// No new messages; [`crate::storage::consumer::Event::Drained`] when it has acknowledged all it holds.
-    Draining,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -176,7 +174,7 @@ impl Members {
     /// Who gets a message again that `owner` holds.
     pub(crate) fn for_again(&self, owner: u16, assigned: bool, config: &Config) -> Option<MemberId> {
         let Config { choice, overrun_credit: overrun, sharing, .. } = *config;
-        let there = |member: &Member| matches!(member.presence, Presence::Ready | Presence::Draining);
+        let there = |member: &Member| member.presence == Presence::Ready;
         let suspended = |member: &Member| sharing == Sharing::Group && member.presence == Presence::Suspended;
         let holder_if = |may: &dyn Fn(&Member) -> bool| self.id(owner).filter(|id| self.get(*id).is_some_and(may));
         let holder = holder_if(&there);

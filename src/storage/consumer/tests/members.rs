@@ -2,8 +2,8 @@
 
 use super::rig::{MS, Rig, SECOND, Sent, clock, label};
 use crate::storage::consumer::{
-    Choice, Config, Consumer, Event, Left, MemberId, Occupied, OnReturn, Presence, RedeliveryOrder, RestartDeadline,
-    Sharing, Target, Terms,
+    Choice, Config, Consumer, Left, MemberId, Occupied, OnReturn, Presence, RedeliveryOrder, RestartDeadline, Sharing,
+    Target, Terms,
 };
 
 fn group() -> Config {
@@ -24,8 +24,6 @@ fn credit_holds_new_messages_back_and_an_acknowledgement_lets_one_go() {
     assert_eq!(rig.seqs(), [3]);
     assert_eq!(rig.consumer.member(id), Some((2, 2)));
     assert_eq!(rig.pass(31 * SECOND), [(30 * SECOND, 1), (30 * SECOND, 3)], "again in spite of it");
-    rig.consumer.set_credit(id, 3);
-    assert_eq!(rig.seqs(), [4]);
     assert_eq!(rig.consumer.join(rig.now, 1), Err(Occupied));
 }
 
@@ -219,7 +217,7 @@ fn a_group_knows_after_a_restart_who_holds_what() {
 }
 
 #[test]
-fn a_held_member_gets_nothing_and_a_draining_one_nothing_new() {
+fn a_held_member_gets_nothing_until_it_is_ready() {
     let mut rig = Rig::new(Config::default());
     let a = rig.join(10);
     rig.store(2);
@@ -229,12 +227,8 @@ fn a_held_member_gets_nothing_and_a_draining_one_nothing_new() {
     rig.store(1);
     rig.nak(1, 0);
     assert_eq!(rig.seqs(), [0; 0]);
-    rig.consumer.set_presence(a, Presence::Draining);
-    assert_eq!(rig.seqs(), [1]);
-    rig.consumer.ack(rig.now, 1);
-    assert_eq!(rig.events(), [Event::Acknowledged { first: 1, last: 1 }]);
-    rig.consumer.ack(rig.now, 2);
-    assert!(rig.events().contains(&Event::Drained(a)));
+    rig.consumer.set_presence(a, Presence::Ready);
+    assert_eq!(rig.seqs(), [1, 3]);
 }
 
 #[test]

@@ -33,7 +33,6 @@ enum Op {
     Join(u32),
     Leave(u8),
     Presence(u8, Presence),
-    Credit(u8, u32),
     Request { batch: u32, expires: Option<i64>, no_wait: bool, bytes: Option<u64> },
     Cancel(u8),
     Record,
@@ -51,7 +50,6 @@ fn op() -> impl Strategy<Value = Op> {
         3 => Just(Presence::Ready),
         1 => Just(Presence::Suspended),
         1 => Just(Presence::Held),
-        1 => Just(Presence::Draining),
     ];
     let request = (1u32..8, proptest::option::of(1..200 * MS), any::<bool>(), proptest::option::of(1u64..1000));
     prop_oneof![
@@ -67,7 +65,6 @@ fn op() -> impl Strategy<Value = Op> {
         4 => (1u32..6).prop_map(Op::Join),
         2 => any::<u8>().prop_map(Op::Leave),
         3 => (any::<u8>(), presence).prop_map(|(who, presence)| Op::Presence(who, presence)),
-        1 => (any::<u8>(), 0u32..6).prop_map(|(who, credit)| Op::Credit(who, credit)),
         6 => request.prop_map(|(batch, expires, no_wait, bytes)| Op::Request { batch, expires, no_wait, bytes }),
         1 => any::<u8>().prop_map(Op::Cancel),
         4 => Just(Op::Record),
@@ -111,7 +108,7 @@ struct Member {
 }
 
 fn is_there(member: &Member) -> bool {
-    matches!(member.presence, Presence::Ready | Presence::Draining)
+    member.presence == Presence::Ready
 }
 
 struct Record {
@@ -242,12 +239,6 @@ impl World {
                 if let Some(index) = usize::from(who).checked_rem(self.members.len()) {
                     self.members[index].presence = presence;
                     prop_assert!(self.rig.consumer.set_presence(self.members[index].id, presence));
-                }
-            }
-            Op::Credit(who, credit) => {
-                if let Some(index) = usize::from(who).checked_rem(self.members.len()) {
-                    self.members[index].credit = credit;
-                    prop_assert!(self.rig.consumer.set_credit(self.members[index].id, credit));
                 }
             }
             Op::Request { batch, expires, no_wait, bytes } => {
@@ -602,7 +593,7 @@ impl World {
         let takers: Vec<_> = self.members.iter().map(|member| member.presence).collect();
         let is_group = self.model.config.sharing == Sharing::Group;
         let there = |presence: &Presence| match presence {
-            Presence::Ready | Presence::Draining => true,
+            Presence::Ready => true,
             Presence::Suspended => is_group,
             Presence::Held => false,
         };
@@ -653,7 +644,6 @@ impl World {
         }
         for index in 0..self.members.len() as u8 {
             self.apply(&Op::Presence(index, Presence::Ready))?;
-            self.apply(&Op::Credit(index, 100))?;
         }
         for _ in 0..10_000 {
             if self.undelivered() == 0 && self.model.pending.is_empty() {
