@@ -56,9 +56,7 @@ pub(crate) fn set_twins_aside<K: Ord>(
         // No two that are left have votes in one group.
         let streams = streams_of(log);
         let by_key = streams.iter().map(|(key, of, _)| (key, *of));
-        // A replica whose Raft state cannot be decoded has no group and is never served, so it must not displace one that is.
-        let standing = |of| (log.groups.group_of(of).is_some(), rank((log, of)));
-        let (mut served, rest) = choose(by_key, |&earlier, &later| standing(earlier) > standing(later));
+        let (mut served, rest) = choose(by_key, |&earlier, &later| rank((log, earlier)) > rank((log, later)));
         for (of, group) in streams.iter().filter_map(|(key, _, group)| Some((served.remove(key)?, group))) {
             by_name.entry((group.place, place)).or_default().insert(group.number, of);
         }
@@ -199,7 +197,7 @@ mod tests {
     use crate::storage::stream::Config;
 
     #[test]
-    fn a_replica_whose_state_cannot_be_decoded_is_set_aside_for_its_sound_twin() {
+    fn the_earlier_twin_is_set_aside_if_the_state_of_one_cannot_be_decoded() {
         let (now, me, group) = (&Clock::at(1), ServerId::of("a"), GroupId { place: 5, number: 9 });
         let create_undecodable = |store: &mut Store| store.create_replica(now, Config::default(), b"", b"?").0;
         for is_earlier in [true, false] {
@@ -216,10 +214,10 @@ mod tests {
             set_twins_aside(now, &mut logs, streams_of, |_, of| warned.borrow_mut().push(of));
 
             let [log] = logs;
-            assert_eq!(warned.into_inner(), [undecodable]);
-            assert_eq!(*log.groups.aside(), BTreeSet::from([undecodable]));
-            assert_eq!(Vec::from_iter(log.store.streams_not_set_aside()), [sound]);
-            assert_eq!(log.groups.find(group), Some(sound));
+            let (first, second) = if is_earlier { (undecodable, sound) } else { (sound, undecodable) };
+            assert_eq!(warned.into_inner(), [first]);
+            assert_eq!(*log.groups.aside(), BTreeSet::from([first]));
+            assert_eq!(Vec::from_iter(log.store.streams_not_set_aside()), [second]);
         }
     }
 }
