@@ -68,11 +68,8 @@ const WIDE_TYPES: &[&str] = &[
     "shard Account 26",
     "shard Conn 46",
     "streaming Home 23",
-    "streaming StreamingNode 23",
-    "jetstream Cluster 45",
     "jetstream ConsumerConfig 35",
     "jetstream StreamConfig 39",
-    "server Server 21",
 ];
 
 #[test]
