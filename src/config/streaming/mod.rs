@@ -12,7 +12,9 @@ mod tests;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use channel_limits::{ChannelLimits, ChannelOverride, Overrides, StoreLimits};
+#[cfg(test)]
+pub(crate) use channel_limits::Overrides;
+pub(crate) use channel_limits::{ChannelLimits, ChannelOverride, StoreLimits};
 pub(crate) use options::{Cipher, Clustering, NODES_MAX, Options, StoreType, is_node_id};
 
 use crate::config::grammar::{Map, Value};
