@@ -27,8 +27,6 @@ mod tests;
 
 pub(crate) use parse::parse;
 
-use std::fmt;
-
 use crate::config::Options;
 use signal::SignalCommand;
 use store::StoreCommand;
@@ -66,7 +64,8 @@ pub(crate) enum Command {
 }
 
 /// Error of the command line: one line for standard error, or one for each error of a configuration file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("leat: {reason}")]
 pub(crate) struct CliError {
     /// Without the program's name.
     reason: String,
@@ -84,11 +83,5 @@ impl CliError {
     /// The arguments of a subcommand make no sense, which has another exit code than what it may find, such as damage.
     fn usage(text: impl Into<String>) -> Self {
         Self { reason: text.into(), exit_code: 2 }
-    }
-}
-
-impl fmt::Display for CliError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "leat: {}", self.reason)
     }
 }

@@ -47,20 +47,28 @@ pub(super) enum Origin {
 }
 
 /// Why a JWT is not taken, or not kept.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejection {
     /// Its claims contradict themselves.
+    #[error("validation errors: [{0}]")]
     Invalid(String),
+    #[error("no trusted operator has signed it")]
     Untrusted,
     /// The account is here, with a later JWT.
+    #[error("a JWT that was issued later is in force")]
     Outdated,
     /// It is from the future, and lacks a revocation that is in force.
+    #[error("its iat is in the future, and it would undo a revocation")]
     Ahead,
     /// The account was deleted with a later JWT.
+    #[error("the account was deleted with a JWT that was issued later")]
     Superseded,
+    #[error("the account was deleted here; push it to bring it back")]
     Deleted,
+    #[error("jwt store is full")]
     Full,
     /// It is in force, and will be forgotten at a restart.
+    #[error("it is in force, but could not be stored: {0}")]
     Unsaved(String),
 }
 
@@ -86,21 +94,6 @@ pub(crate) fn check_push(options: &Options, token: &AccountToken, in_force: &Acc
 fn check_claims(token: &AccountToken, origin: Origin) -> Result<(), Rejection> {
     let omission = claims::account(token).map_err(Rejection::Invalid)?.omissions.into_iter().next();
     omission.filter(|_| origin == Origin::Push).map_or(Ok(()), |what| Err(Rejection::Invalid(what)))
-}
-
-impl std::fmt::Display for Rejection {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Invalid(what) => write!(f, "validation errors: [{what}]"),
-            Self::Untrusted => f.write_str("no trusted operator has signed it"),
-            Self::Outdated => f.write_str("a JWT that was issued later is in force"),
-            Self::Ahead => f.write_str("its iat is in the future, and it would undo a revocation"),
-            Self::Superseded => f.write_str("the account was deleted with a JWT that was issued later"),
-            Self::Deleted => f.write_str("the account was deleted here; push it to bring it back"),
-            Self::Full => f.write_str("jwt store is full"),
-            Self::Unsaved(error) => write!(f, "it is in force, but could not be stored: {error}"),
-        }
-    }
 }
 
 /// A JWT whose signature has been checked.

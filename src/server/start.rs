@@ -48,42 +48,33 @@ const PREEMPT_TIMER: Duration = Duration::from_secs(3600);
 const UNFLUSHED_BYTES_MIN: usize = 1 << 20;
 
 /// Why a server did not start.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// This address cannot be had.
+    #[error("Error listening on port: {0}, {1}")]
     Listen(String, io::Error),
     /// The host name does not resolve.
+    #[error("Error resolving host {0:?}: {1}")]
     Host(String, io::Error),
     /// A shard's executor could not be set up.
+    #[error("Error starting a shard: {0}")]
     Executor(String),
     /// Descriptors for doorbells ran out.
+    #[error("Error creating a doorbell: {0}")]
     Doorbell(io::Error),
     /// A thread for logins could not be started.
+    #[error("Error starting a thread: {0}")]
     Thread(io::Error),
     /// The certificates cannot be used.
+    #[error("{0}")]
     Tls(LoadError),
     /// The threads for handshakes could not be started.
+    #[error("Error starting the threads for TLS handshakes: {0}")]
     Handshakes(io::Error),
     /// The store, and how log lines about it begin.
+    #[error("{0}: Failed to start: {1}")]
     Persistence(&'static str, CannotStart),
 }
-
-impl std::fmt::Display for StartError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Listen(address, error) => write!(f, "Error listening on port: {address}, {error}"),
-            Self::Host(host, error) => write!(f, "Error resolving host {host:?}: {error}"),
-            Self::Executor(error) => write!(f, "Error starting a shard: {error}"),
-            Self::Thread(error) => write!(f, "Error starting a thread: {error}"),
-            Self::Doorbell(error) => write!(f, "Error creating a doorbell: {error}"),
-            Self::Tls(error) => error.fmt(f),
-            Self::Persistence(label, error) => write!(f, "{label}: Failed to start: {error}"),
-            Self::Handshakes(error) => write!(f, "Error starting the threads for TLS handshakes: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
 
 /// What one shard gets.
 struct ShardParts {

@@ -1,6 +1,5 @@
 //! From the logs of a store to an instance for each shard.
 
-use std::fmt;
 use std::sync::Arc;
 
 use super::cluster::{Found, Identity, NODE_SHARD, StreamingNode};
@@ -16,32 +15,23 @@ use crate::storage::shared::{
 };
 
 /// The store is not one for a server with these options.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum WrongStore {
     /// It belongs to a service of another name.
+    #[error("cluster ID {wanted:?} does not match recovered value of {found:?}")]
     OtherCluster { wanted: String, found: String },
     /// It is that of a node, and the server is none.
+    #[error("the store is that of a node of NATS Streaming; start it with --clustered")]
     OfNode,
     /// The server is a node, and the store has streams of JetStream.
+    #[error("the store has streams of JetStream, which a node cannot serve")]
     OfJetStream,
     /// The server is a node that may join a cluster, and the store has channels from before.
+    #[error(
+        "streaming state was recovered that is of no cluster; to found one with these channels, start this node \
+         with --cluster_bootstrap and without --cluster_peers, and the others with empty stores"
+    )]
     OfSingleServer,
-}
-
-impl fmt::Display for WrongStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OtherCluster { wanted, found } => {
-                write!(f, "cluster ID {wanted:?} does not match recovered value of {found:?}")
-            }
-            Self::OfNode => f.write_str("the store is that of a node of NATS Streaming; start it with --clustered"),
-            Self::OfJetStream => f.write_str("the store has streams of JetStream, which a node cannot serve"),
-            Self::OfSingleServer => f.write_str(
-                "streaming state was recovered that is of no cluster; to found one with these channels, start this node \
-                 with --cluster_bootstrap and without --cluster_peers, and the others with empty stores",
-            ),
-        }
-    }
 }
 
 /// What all logs hold of the service.

@@ -1,6 +1,5 @@
 //! Why a step of a migration has failed.
 
-use std::fmt;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -16,7 +15,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT_MAX: Duration = Duration::from_secs(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{text}")]
 pub(super) struct Error {
     pub(super) cause: Cause,
     pub(super) text: String,
@@ -74,12 +74,6 @@ impl From<ClientError> for Error {
             ClientError::Refused(why) => String::from_utf8_lossy(&why).trim_matches('\'').into(),
             ClientError::Malformed(_) => "the server has broken the protocol".into(),
         }
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

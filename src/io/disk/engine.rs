@@ -3,7 +3,6 @@
 //! A turn is that of a shard's driver: outcomes of what the poller has seen, the store's turn, and the requests that
 //! come out of it; then a wait for whatever comes first.
 
-use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -24,35 +23,20 @@ use crate::storage::store::{Next, Opened, Options, Outlet, Report, Store};
 const BELL: Token = Token(1);
 
 /// Why an engine cannot be started.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The directory.
+    #[error("{0}")]
     Directory(Unusable),
     /// The store has no such log.
+    #[error("the store has no log {}", .0.0)]
     NoLog(LogId),
     /// The log.
+    #[error("{0}")]
     Log(Refusal),
     /// The poller, or a thread beside.
-    Io(io::Error),
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Directory(error) => error.fmt(f),
-            Self::NoLog(log) => write!(f, "the store has no log {}", log.0),
-            Self::Log(refusal) => refusal.fmt(f),
-            Self::Io(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for Failure {}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 /// One log of a store, on the thread that has opened it.

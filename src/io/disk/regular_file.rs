@@ -3,7 +3,6 @@
 #![expect(unsafe_code, reason = "system calls without a safe wrapper")]
 
 use std::ffi::CString;
-use std::fmt;
 use std::fs::{self, File, FileType, OpenOptions};
 use std::io::{self, Read as _};
 use std::os::fd::AsRawFd;
@@ -17,16 +16,9 @@ use super::layout::ON_ITS_WAY;
 const FILE_MODE: u32 = 0o600;
 
 /// There is something else where a file belongs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("{0} where a file belongs")]
 pub(crate) struct NoFile(pub(crate) &'static str);
-
-impl fmt::Display for NoFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} where a file belongs", self.0)
-    }
-}
-
-impl std::error::Error for NoFile {}
 
 fn check(kind: FileType) -> io::Result<()> {
     let what = match kind {

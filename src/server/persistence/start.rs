@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -30,65 +29,45 @@ use crate::storage::store::{self, Opened, Store};
 use crate::streaming::{self, report};
 
 /// Why the service cannot start.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum CannotStart {
     /// The directory of the store.
+    #[error("{0}")]
     Directory(Unusable),
     /// There is a store of the reference; the directory, and what has been found in it.
+    #[error(
+        "{0} holds a store of nats-streaming-server ({1}); choose another directory, and take its channels in with: \
+         leat store import {word} --store_dir DIR",
+        word = shell_word(.0)
+    )]
     Foreign(PathBuf, PathBuf),
     /// One directory for NATS Streaming and another one for JetStream.
+    #[error(
+        "NATS Streaming and JetStream share one store, and are told two directories: {0} and {1}; name one of them"
+    )]
     TwoDirectories(PathBuf, PathBuf),
     /// Its key: NATS Streaming and JetStream have different ones.
+    #[error("NATS Streaming and JetStream share one store, and are given two encryption keys; give one of them")]
     TwoKeys,
     /// It is to be encrypted without a key.
+    #[error("encryption is asked for without a key; set {KEY_OF_STREAMING} in the environment, or encryption_key")]
     NoKey,
     /// One of its logs.
+    #[error("{0}: {1}")]
     Log(PathBuf, Refusal),
     /// It belongs to another service.
+    #[error("{0}")]
     WrongStore(streaming::WrongStore),
     /// The limits of this process.
+    #[error("{0}")]
     Limit(Problem),
     /// Threads, or randomness.
+    #[error("{0}")]
     Io(io::Error),
     /// The process is to end.
+    #[error("the recovery was ended by a signal")]
     Ending,
 }
-
-impl fmt::Display for CannotStart {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Directory(error) => error.fmt(f),
-            Self::Foreign(path, found) => write!(
-                f,
-                "{} holds a store of nats-streaming-server ({}); choose another directory, and take its channels in with: \
-                 leat store import {} --store_dir DIR",
-                path.display(),
-                found.display(),
-                shell_word(path)
-            ),
-            Self::TwoDirectories(streaming, jetstream) => write!(
-                f,
-                "NATS Streaming and JetStream share one store, and are told two directories: {} and {}; name one of them",
-                streaming.display(),
-                jetstream.display()
-            ),
-            Self::TwoKeys => f.write_str(
-                "NATS Streaming and JetStream share one store, and are given two encryption keys; give one of them",
-            ),
-            Self::NoKey => write!(
-                f,
-                "encryption is asked for without a key; set {KEY_OF_STREAMING} in the environment, or encryption_key"
-            ),
-            Self::Log(path, error) => write!(f, "{}: {error}", path.display()),
-            Self::WrongStore(error) => error.fmt(f),
-            Self::Limit(problem) => problem.fmt(f),
-            Self::Io(error) => error.fmt(f),
-            Self::Ending => f.write_str("the recovery was ended by a signal"),
-        }
-    }
-}
-
-impl std::error::Error for CannotStart {}
 
 /// The protocols that are to be served, with their settings.
 #[derive(Clone, Copy)]

@@ -258,18 +258,12 @@ fn path_error(path: &Path) -> impl Fn(io::Error) -> String {
 }
 
 /// Why nothing, or no more, is taken.
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
+    #[error("{0}")]
     Other(String),
-    Output(io::Error),
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Other(why) => f.write_str(why),
-            Self::Output(error) => write!(f, "the output cannot be written: {error}"),
-        }
-    }
+    #[error("the output cannot be written: {0}")]
+    Output(#[from] io::Error),
 }
 
 impl From<String> for Failure {
@@ -281,12 +275,6 @@ impl From<String> for Failure {
 impl From<Unusable> for Failure {
     fn from(why: Unusable) -> Self {
         Self::Other(why.to_string())
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Self::Output(error)
     }
 }
 

@@ -1,12 +1,11 @@
 //! What can be wrong with bytes from a disk.
 
-use std::fmt;
-
 use super::varint::ReadError;
 use crate::storage::log::ids::{BatchNo, LogId, Position};
 
 /// Bytes that are not as they were written, or not of this version: what is wrong, and where.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("offset {offset}: {defect}")]
 pub struct Flaw {
     /// Byte of the segment at which the flawed structure begins.
     pub(crate) offset: u32,
@@ -15,9 +14,10 @@ pub struct Flaw {
 }
 
 /// What is wrong with some bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Defect {
     /// Fewer bytes are there than the structure takes.
+    #[error("{there} bytes where {needed} belong")]
     Short {
         /// Bytes it takes.
         needed: u32,
@@ -25,28 +25,40 @@ pub enum Defect {
         there: u32,
     },
     /// The device does not give the bytes.
+    #[error("cannot be read")]
     Unreadable,
     /// Zeros: nothing was written here since the segment was prepared.
+    #[error("nothing was written here")]
     Blank,
     /// Neither a batch nor the head of a segment begins here.
+    #[error("no batch and no head of a segment begins here (found {0:02x?})")]
     Magic([u8; 4]),
     /// Written by a version that this one cannot read.
+    #[error("format version {0} is not known")]
     Version(u16),
     /// Bits of a `flags` field that this version does not know, and that say it must.
+    #[error("flags {0:#x} are not known")]
     Flags(u16),
     /// A run of a kind that this version does not know, and must.
+    #[error("kind of run {0} is not known")]
     Kind(u8),
     /// Content packed in a way that this version does not know.
+    #[error("codec {0} is not known")]
     Codec(u8),
     /// Content encrypted in a way that this version does not know.
+    #[error("cipher {0} is not known")]
     Cipher(u8),
     /// Belongs to another log.
+    #[error("belongs to log {}", .0.0)]
     Log(LogId),
     /// Belongs to another store.
+    #[error("belongs to another store")]
     Store,
     /// Written for another place: misdirected, or left over from an earlier use of the file.
+    #[error("was written for segment {} at {}", .0.segment().0, .0.offset())]
     Place(Position),
     /// Left over from before an earlier recovery, which cut it off.
+    #[error("was cut off by a recovery (epoch {found}, not {expected})")]
     Epoch {
         /// Epoch of the batch before it.
         expected: u32,
@@ -54,6 +66,7 @@ pub enum Defect {
         found: u32,
     },
     /// Another batch than the one that follows.
+    #[error("batch {} where {} belongs", .found.0, .expected.0)]
     Batch {
         /// The one that follows.
         expected: BatchNo,
@@ -61,6 +74,7 @@ pub enum Defect {
         found: BatchNo,
     },
     /// Follows another batch than the one before it.
+    #[error("follows a batch with checksum {found:08x}, not {expected:08x}")]
     Chain {
         /// Checksum of the head of the batch before it.
         expected: u32,
@@ -68,6 +82,7 @@ pub enum Defect {
         found: u32,
     },
     /// Checksum of a header, or of a batch's header and index.
+    #[error("checksum of the head is {computed:08x}, not {stored:08x}")]
     HeadChecksum {
         /// Computed from the bytes.
         computed: u32,
@@ -75,6 +90,7 @@ pub enum Defect {
         stored: u32,
     },
     /// Checksum of the content of a run.
+    #[error("checksum of the content is {computed:08x}, not {stored:08x}")]
     ContentChecksum {
         /// Computed from the bytes.
         computed: u32,
@@ -82,14 +98,19 @@ pub enum Defect {
         stored: u32,
     },
     /// A field whose value is impossible.
+    #[error("impossible {0}")]
     Field(&'static str),
     /// A record that does not end, or ends elsewhere than its run.
+    #[error("a record that does not end where it should")]
     Record,
     /// Records that are not in order of their sequence numbers, or not those that their run announces.
+    #[error("records out of order")]
     Order,
     /// A part of a message where a whole one or another part belongs.
+    #[error("a part of a message that does not belong here")]
     Fragment,
     /// A message, or a part of it, is not where it should be.
+    #[error("a message or a part of it is not here")]
     Absent,
 }
 
@@ -111,48 +132,5 @@ impl Defect {
     #[must_use]
     pub(crate) fn is_unknown(&self) -> bool {
         matches!(self, Self::Version(_) | Self::Flags(_) | Self::Kind(_) | Self::Codec(_) | Self::Cipher(_))
-    }
-}
-
-impl fmt::Display for Flaw {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "offset {}: {}", self.offset, self.defect)
-    }
-}
-
-impl std::error::Error for Flaw {}
-
-impl fmt::Display for Defect {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::Short { needed, there } => write!(f, "{there} bytes where {needed} belong"),
-            Self::Unreadable => write!(f, "cannot be read"),
-            Self::Blank => write!(f, "nothing was written here"),
-            Self::Magic(found) => write!(f, "no batch and no head of a segment begins here (found {found:02x?})"),
-            Self::Version(found) => write!(f, "format version {found} is not known"),
-            Self::Flags(found) => write!(f, "flags {found:#x} are not known"),
-            Self::Kind(found) => write!(f, "kind of run {found} is not known"),
-            Self::Codec(found) => write!(f, "codec {found} is not known"),
-            Self::Cipher(found) => write!(f, "cipher {found} is not known"),
-            Self::Log(found) => write!(f, "belongs to log {}", found.0),
-            Self::Store => write!(f, "belongs to another store"),
-            Self::Place(found) => write!(f, "was written for segment {} at {}", found.segment().0, found.offset()),
-            Self::Epoch { expected, found } => write!(f, "was cut off by a recovery (epoch {found}, not {expected})"),
-            Self::Batch { expected, found } => write!(f, "batch {} where {} belongs", found.0, expected.0),
-            Self::Chain { expected, found } => {
-                write!(f, "follows a batch with checksum {found:08x}, not {expected:08x}")
-            }
-            Self::HeadChecksum { computed, stored } => {
-                write!(f, "checksum of the head is {computed:08x}, not {stored:08x}")
-            }
-            Self::ContentChecksum { computed, stored } => {
-                write!(f, "checksum of the content is {computed:08x}, not {stored:08x}")
-            }
-            Self::Field(name) => write!(f, "impossible {name}"),
-            Self::Record => write!(f, "a record that does not end where it should"),
-            Self::Order => write!(f, "records out of order"),
-            Self::Fragment => write!(f, "a part of a message that does not belong here"),
-            Self::Absent => write!(f, "a message or a part of it is not here"),
-        }
     }
 }

@@ -264,11 +264,13 @@ impl fmt::Display for Fileless {
 }
 
 /// Why a log cannot be opened at all.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The files cannot be listed.
+    #[error("the files of the log cannot be listed: {0}")]
     Unlistable(DiskFault),
     /// A file is of a later version.
+    #[error("{slot} was written by a later version: {flaw}")]
     LaterVersion {
         /// The file.
         slot: Slot,
@@ -276,6 +278,7 @@ pub enum Refusal {
         flaw: Flaw,
     },
     /// The end of the log cannot be flushed.
+    #[error("{slot} cannot be flushed: {fault}")]
     Unflushable {
         /// The file.
         slot: Slot,
@@ -283,6 +286,7 @@ pub enum Refusal {
         fault: DiskFault,
     },
     /// A block at the end of the log cannot be read: whether the log goes on there is not known.
+    #[error("{slot} cannot be read at {offset}, where the log ends or goes on")]
     UnreadableEnd {
         /// The file.
         slot: Slot,
@@ -290,20 +294,3 @@ pub enum Refusal {
         offset: u32,
     },
 }
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unlistable(fault) => write!(f, "the files of the log cannot be listed: {fault}"),
-            Self::LaterVersion { slot, flaw } => {
-                write!(f, "{slot} was written by a later version: {flaw}")
-            }
-            Self::Unflushable { slot, fault } => write!(f, "{slot} cannot be flushed: {fault}"),
-            Self::UnreadableEnd { slot, offset } => {
-                write!(f, "{slot} cannot be read at {offset}, where the log ends or goes on")
-            }
-        }
-    }
-}
-
-impl std::error::Error for Refusal {}
