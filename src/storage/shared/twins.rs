@@ -56,7 +56,10 @@ pub(crate) fn set_twins_aside<K: Ord>(
         // No two that are left have votes in one group.
         let streams = streams_of(log);
         let by_key = streams.iter().map(|(key, of, _)| (key, *of));
-        let (mut served, rest) = choose(by_key, |&earlier, &later| rank((log, earlier)) > rank((log, later)));
+        // But a replica whose Raft state cannot be decoded may have the later votes of any.
+        let is_unreadable = |of| log.store.replica(of).is_some() && log.groups.group_of(of).is_none();
+        let (mut served, rest) =
+            choose(by_key, |&earlier, &later| rank((log, earlier)) > rank((log, later)) && !is_unreadable(later));
         for (of, group) in streams.iter().filter_map(|(key, _, group)| Some((served.remove(key)?, group))) {
             by_name.entry((group.place, place)).or_default().insert(group.number, of);
         }
