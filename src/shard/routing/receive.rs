@@ -202,7 +202,7 @@ impl Router {
         self.no_responders(local, inquiry.account, inquiry.origin, inquiry.subject(), inquiry.reply());
     }
 
-    /// Answers a request that nobody took, if the requester listens on the reply itself.
+    /// Answers a request that nobody took, if the requester listens on the reply itself. The shard of the requester judges that.
     pub(crate) fn no_responders(
         &mut self,
         local: &mut Local,

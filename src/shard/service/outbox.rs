@@ -114,7 +114,7 @@ pub(crate) enum ShardControl {
     SteerClock(Steering),
     /// Read a connection more slowly, for so many milliseconds.
     Stall { source: Source, millis: u8 },
-    /// Stop reading a client's connection, until this is undone as often.
+    /// Stop reading a client's connection, until this is undone as often. Services go through `Backpressure`, which pairs the two.
     SetSuspended { source: Source, is_on: bool },
     /// Begin a [pause](crate::shard::connection::client_pauses), which holds from the service's next turn on at the latest.
     PauseClients(u64, Box<PausedSubjects>),

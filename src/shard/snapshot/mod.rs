@@ -61,7 +61,7 @@ pub const PLACES_AT_ONCE: usize = 1024;
 /// The same for its list of connections.
 pub(crate) const CONNECTIONS_AT_ONCE: usize = 512;
 
-/// Counters of one shard since start. Sums over shards give `/varz`.
+/// Counters of one shard since start. Sums over shards give `/varz`, which also shows these fields under their names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counters {
     /// Live client connections.
@@ -347,7 +347,7 @@ impl ConnSnapshot {
     }
 }
 
-/// One subscription.
+/// One subscription, with the member names of `/subsz` and `/connz`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct SubSnapshot {
     /// Subject as subscribed.

@@ -172,7 +172,7 @@ impl Repairs {
         wanted.contains(seq).then(|| wanted.next_absent(seq) - 1)
     }
 
-    /// Notes messages that cannot be read.
+    /// Notes messages that cannot be read. The caller asks for the turn that begins their repair.
     pub(in crate::storage::store) fn want(&mut self, of: StreamId, seqs: RangeInclusive<u64>) {
         self.streams.entry(of).or_default().wanted.insert_range(seqs);
         self.findings += 1;
