@@ -25,7 +25,7 @@ use crate::jetstream::update_barriers::BarrierId;
 
 /// How long a deletion waits for a server that seems to be online.
 pub(super) const DELETE_NS: i64 = 1_500_000_000;
-/// A server that hears of a deletion later than this has missed it. The rest of the wait allows for its clock and for a busy home.
+/// A server keeps what it stores later than this after a deletion. The rest of the wait allows for its clock and for a busy home.
 const LATE_NS: i64 = 1_000_000_000;
 
 /// The subjects of the streams that this meta leader has deleted lately, by time and number.
@@ -70,13 +70,8 @@ pub(super) fn awaited_servers(
 pub(super) fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) -> Option<Time> {
     let missed = match record {
         StreamRecord::Tombstone { absent, deleted_at, .. } if absent.contains(&me) => *deleted_at,
-        StreamRecord::Tombstone { servers, deleted_at, .. } => {
-            // Any other is as a rule a slow follower, with what its leader stored before the deletion was committed.
-            let membership = &context.server.membership;
-            let has_far_voters = membership.elsewhere.iter().any(|(_, cluster)| !membership.edges.contains(cluster));
-            let may_serve_apart = servers.len() == 1 || has_far_voters;
-            let missed = deleted_at.filter(|at| *at + LATE_NS < context.now.time());
-            missed.map(|at| if may_serve_apart { at } else { at + DELETE_NS })
+        StreamRecord::Tombstone { deleted_at, .. } => {
+            deleted_at.map(|at| at + LATE_NS).filter(|late| *late < context.now.time())
         }
         StreamRecord::Assigned { .. } => None,
     };
