@@ -78,6 +78,9 @@ impl OverlapSet {
                     _ => reached.extend([token, ONE].into_iter().filter_map(child)),
                 }
             }
+            if reached.is_empty() {
+                break;
+            }
             *steps = steps.checked_sub(reached.len())?;
         }
         Some(reached.iter().any(|node| node.ends > 0))

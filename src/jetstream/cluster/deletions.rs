@@ -14,10 +14,10 @@ use super::pending_requests::{PendingRequest, Purpose};
 use super::{Assignment, Cluster, MetaContext};
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
-use crate::base::subject::{OverlapSet, is_valid_subscription};
+use crate::base::subject::OverlapSet;
 use crate::base::work;
 use crate::jetstream::api::document;
-use crate::jetstream::api::limits::COMPARISONS_MAX;
+use crate::jetstream::api::limits::SUBJECT_BYTES_MAX;
 use crate::jetstream::api::requests::RestoreRequest;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::home::Request;
@@ -49,7 +49,7 @@ fn wanted_subjects(name: &str, request: &Request<'_>) -> OverlapSet {
     };
     let named = config.map(|it| it.subjects).filter(|it| !it.is_empty()).unwrap_or_else(|| vec![name.to_owned()]);
     let mut subjects = OverlapSet::default();
-    named.iter().map(String::as_bytes).filter(|it| is_valid_subscription(it)).for_each(|it| subjects.insert(it));
+    named.iter().map(String::as_bytes).filter(|it| it.len() <= SUBJECT_BYTES_MAX).for_each(|it| subjects.insert(it));
     subjects
 }
 
@@ -86,7 +86,7 @@ impl Cluster {
             return None;
         };
         let draft = &self.leader.as_ref()?.draft;
-        let (asked, mut steps) = (LazyCell::new(|| wanted_subjects(wanted, request)), COMPARISONS_MAX);
+        let (asked, mut steps) = (LazyCell::new(|| wanted_subjects(wanted, request)), work::STEP as usize);
         // The clock of the last meta leader may have been ahead.
         let mut recent = draft.directory.deleted_between(account, now - DELETE_NS, now + DELETE_NS);
         let found = recent.find(|&(number, record)| {
@@ -94,12 +94,12 @@ impl Cluster {
             // Subjects that another leader has deleted, or too many, count as overlapping.
             let overlap = |subjects: &Vec<String>| {
                 steps = steps.saturating_sub(subjects.len());
-                subjects.iter().any(|it| asked.overlaps_within(it.as_bytes(), &mut steps) != Some(false))
+                steps == 0 || subjects.iter().any(|it| asked.overlaps_within(it.as_bytes(), &mut steps) != Some(false))
             };
             awaited_servers(&self.peers, draft, number, record).next().is_some()
                 && (name == wanted || draft.reserved_subjects.0.get(&(*at, number)).is_none_or(overlap))
         });
-        work::count_undivided(COMPARISONS_MAX - steps);
+        work::count_undivided(work::STEP as usize - steps);
         found.map(|(number, _)| number)
     }
 
