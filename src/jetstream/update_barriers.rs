@@ -4,7 +4,7 @@
 //! decided outlasts every failure. So the catalog's shard holds the update and sends a *barrier* after the creations. If that does not
 //! pass, the update is refused, and nothing has changed. Later requests to the catalog about the same stream keep their order.
 //!
-//! In a cluster, a request waits in the same way for the deletion of a stream whose name or subjects it takes (`cluster/deletions.rs`).
+//! In a cluster, a request waits in the same way for a name or subjects that another stream is giving up (`cluster/reservations.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -6,12 +6,12 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
-use super::deletions::ReservedSubjects;
 use super::directory::{Directory, Key, ServerRecord, StreamRecord, successor};
 use super::messages::{Message, Offer};
 use super::peers::Peers;
 use super::pending_requests::{PendingRequest, Purpose, unreachable};
 use super::placement::{self, Candidate, Site};
+use super::reservations::ReservedSubjects;
 use super::{Assignment, MetaContext, Origin};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;

@@ -22,7 +22,7 @@
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
 //! | `definitions.rs` | what that keeps of the consumers of streams in memory |
 //! | `leader.rs`, `placement.rs`, `pending_requests.rs` | the meta leader: it records, places, and waits for streams' leaders |
-//! | `deletions.rs` | when the name and the subjects of a deleted stream are free |
+//! | `reservations.rs` | when the name and the subjects that a stream has given up are free |
 //! | `relocation.rs`, `servers.rs` | the meta leader changes the servers of a stream, and of the cluster |
 //! | `recovery.rs`, `rescue.rs` | going on without a majority, when an operator says so |
 //! | `succession/` | taking over from a cluster of nats-server |
@@ -44,7 +44,6 @@ mod claims;
 mod confirmation;
 pub(super) mod definitions;
 mod deleted_copies;
-mod deletions;
 mod directory;
 mod expiring;
 mod failovers;
@@ -67,6 +66,7 @@ mod replicas;
 mod requesters;
 mod requests;
 mod rescue;
+mod reservations;
 mod servers;
 mod snapshot;
 mod succession;

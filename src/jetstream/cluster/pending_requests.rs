@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::bridge;
-use super::deletions::{DELETE_NS, awaited_servers};
 use super::directory::StreamRecord;
 use super::leader::Draft;
 use super::messages::{Message, Question};
 use super::peers::Peers;
+use super::reservations::{DELETE_NS, awaited_servers};
 use super::{Assignment, Fingerprint, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -50,7 +50,7 @@ pub(super) enum Purpose {
     CancelMove(Requester),
     Restore(Requester),
     Delete(Requester),
-    /// A [deletion](super::deletions) that holds up another request.
+    /// A [deletion](super::reservations) that holds up another request.
     Predecessor(BarrierId),
     /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
     Barrier {

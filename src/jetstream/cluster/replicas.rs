@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::confirmation::Confirmation;
-use super::deletions::absent_since;
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Message, Offer, Question};
 use super::peers::Peers;
+use super::reservations::absent_since;
 use super::{Assignment, Fence, MetaContext, Origin, Overdue};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
