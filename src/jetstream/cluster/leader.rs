@@ -259,7 +259,7 @@ impl Session<'_, '_> {
         let record = self.draft.directory.record(number).expect("the caller has found the stream");
         let ((account, name), servers) = (record.name(), record.servers().to_vec());
         let now = self.context.now.time();
-        self.draft.reserved_subjects.add(now, record.assignment().expect("it is deleted once"));
+        self.draft.reserved_subjects.add_deleted(now, record.assignment().expect("it is deleted once"));
         self.draft.unborn.remove(&number);
         self.draft.barrier_tokens.remove(&number);
         let peers = self.peers;
@@ -425,8 +425,10 @@ impl Session<'_, '_> {
         if self.lack_majority(&servers, room) || adds_definitions && is_share_full {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
+        let keeps_subjects = config.subjects.starts_with(&assignment.config.subjects);
+        let _reservation = (!keeps_subjects).then(|| self.draft.reserved_subjects.add_updated(assignment));
         self.revise(number, Some(config), servers);
-        self.ask(number, Purpose::Update(requester));
+        self.ask(number, Purpose::Update { requester, _reservation });
         Ok(())
     }
 }

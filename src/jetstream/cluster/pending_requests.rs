@@ -14,7 +14,7 @@ use super::directory::StreamRecord;
 use super::leader::Draft;
 use super::messages::{Message, Question};
 use super::peers::Peers;
-use super::reservations::{DELETE_NS, awaited_servers};
+use super::reservations::{DELETE_NS, Reservation, awaited_servers};
 use super::{Assignment, Fingerprint, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -29,6 +29,8 @@ use crate::jetstream::update_barriers::{BarrierId, PASSED};
 const CHANGE_NS: i64 = 10_000_000_000;
 /// How long a list waits for a stream: clients give up after five seconds.
 const DESCRIBE_NS: i64 = 3_000_000_000;
+/// How often a request looks whether the update that reserves its subjects has ended.
+const RECHECK_NS: i64 = 100_000_000;
 
 /// Pending requests. Further requests are refused.
 const REQUESTS_MAX: usize = 200_000;
@@ -44,13 +46,17 @@ pub(super) struct PendingRequest {
 pub(super) enum Purpose {
     /// Also of a stream that exists.
     Create(Requester),
-    Update(Requester),
+    Update {
+        requester: Requester,
+        /// Ends with the request.
+        _reservation: Option<Arc<Reservation>>,
+    },
     /// An update for a requester that may be of another account.
     Move(Requester),
     CancelMove(Requester),
     Restore(Requester),
     Delete(Requester),
-    /// A [deletion](super::reservations) that holds up another request.
+    /// A [reservation](super::reservations) that holds up another request.
     Predecessor(BarrierId),
     /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
     Barrier {
@@ -70,7 +76,7 @@ impl Purpose {
     pub(super) fn into_requester(self) -> Option<Requester> {
         match self {
             Self::Create(requester)
-            | Self::Update(requester)
+            | Self::Update { requester, .. }
             | Self::Move(requester)
             | Self::CancelMove(requester)
             | Self::Restore(requester)
@@ -82,7 +88,7 @@ impl Purpose {
     fn question(&self, reply: impl Fn(&Requester) -> Vec<u8>) -> Option<Question> {
         match self {
             Self::Create(requester) => Some(Question::Create(reply(requester))),
-            Self::Update(requester) => Some(Question::Update(reply(requester))),
+            Self::Update { requester, .. } => Some(Question::Update(reply(requester))),
             Self::Restore(requester) => Some(Question::Restore(reply(requester))),
             Self::Move(_) => Some(Question::Update(Vec::new())),
             Self::CancelMove(_) => Some(Question::CancelMove),
@@ -156,7 +162,10 @@ impl PendingRequests {
         draft: &Draft,
         request: PendingRequest,
     ) {
+        let awaited = Vec::from_iter(awaited_servers(peers, draft, request.number, &request.record));
+        let only_waits = !awaited.is_empty() || matches!(request.purpose, Purpose::Predecessor(_));
         let timeout = match request.purpose {
+            Purpose::Predecessor(_) if awaited.is_empty() => RECHECK_NS,
             Purpose::Delete(_) | Purpose::Predecessor(_) => DELETE_NS,
             Purpose::Describe { .. } => DESCRIBE_NS,
             _ => CHANGE_NS,
@@ -165,11 +174,9 @@ impl PendingRequests {
         let (ticket, deadline, record) = (self.last_ticket, context.now.tick() + timeout, request.record.clone());
         self.by_stream.insert((request.number, ticket));
         self.deadlines.insert((deadline, ticket));
-        let awaited = Vec::from_iter(awaited_servers(peers, draft, request.number, &record));
-        let is_awaiting = !awaited.is_empty();
         self.running.insert(ticket, Running { request, deadline, awaited });
         match record.assignment() {
-            None if is_awaiting => {}
+            _ if only_waits => {}
             None => self.give_up(context, ticket, &errors::UNAVAILABLE),
             Some(assignment) => match unreachable(peers, assignment) {
                 Some(error) => self.give_up(context, ticket, &error),
@@ -296,7 +303,7 @@ impl PendingRequests {
             (Purpose::Describe { gather, index }, _) => {
                 self.parts.push(Part { gather, index, info: Ok(String::new()) })
             }
-            (Purpose::Create(requester) | Purpose::Update(requester), Some(assignment)) => {
+            (Purpose::Create(requester) | Purpose::Update { requester, .. }, Some(assignment)) => {
                 let info = StreamInfo {
                     page: None,
                     config: &shown_config(&assignment.config),

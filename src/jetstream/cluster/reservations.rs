@@ -1,11 +1,13 @@
-//! A deleted stream keeps its name and subjects until its servers have confirmed the deletion, or for [`DELETE_NS`].
+//! What a stream gives up stays reserved until the request that has taken it away is answered: its name and subjects after a deletion,
+//! its former subjects after an update. A request that wants them waits undecided at a [barrier](crate::jetstream::update_barriers).
 //!
-//! A server that has not heard of the deletion still acknowledges publishes. Within that time they race with the deletion, and go with
-//! the stream. None of them can be meant for a successor, since a request that would make one waits undecided at a
-//! [barrier](crate::jetstream::update_barriers). A server that hears too late sets aside what it has stored.
+//! A server that has not heard of the change still acknowledges publishes. Those race with the change, and cannot be meant for a
+//! successor. A deletion waits for [`DELETE_NS`] at most, and a server that stores later sets the stream aside. After an update that
+//! fails for want of an answer, the stream keeps what it stores.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 use super::directory::StreamRecord;
 use super::leader::Draft;
@@ -28,14 +30,36 @@ pub(super) const DELETE_NS: i64 = 1_500_000_000;
 /// A server keeps what it stores later than this after a deletion. The rest of the wait allows for its clock and for a busy home.
 const LATE_NS: i64 = 1_000_000_000;
 
-/// The subjects of the streams that this meta leader has deleted lately, by time and number.
+/// The subjects that streams have given up under this meta leader.
 #[derive(Debug, Default)]
-pub(super) struct ReservedSubjects(BTreeMap<(Time, u64), Vec<String>>);
+pub(super) struct ReservedSubjects {
+    /// Of the latest deletions, by time and number.
+    deleted: BTreeMap<(Time, u64), Vec<String>>,
+    /// By account. Each lasts as long as the pending request of its update.
+    updated: BTreeMap<String, Vec<Weak<Reservation>>>,
+}
+
+/// The subjects that a stream had before an update.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    number: u64,
+    name: String,
+    subjects: Vec<String>,
+}
 
 impl ReservedSubjects {
-    pub(super) fn add(&mut self, now: Time, deleted: &Assignment) {
-        self.0 = self.0.split_off(&(now - DELETE_NS, 0));
-        self.0.insert((now, deleted.number), deleted.config.subjects.clone());
+    pub(super) fn add_deleted(&mut self, now: Time, deleted: &Assignment) {
+        self.deleted = self.deleted.split_off(&(now - DELETE_NS, 0));
+        self.deleted.insert((now, deleted.number), deleted.config.subjects.clone());
+    }
+
+    pub(super) fn add_updated(&mut self, former: &Assignment) -> Arc<Reservation> {
+        let ((account, name), subjects) = (former.name(), former.config.subjects.clone());
+        let reservation = Arc::new(Reservation { number: former.number, name, subjects });
+        let all = self.updated.entry(account).or_default();
+        all.retain(|it| it.strong_count() > 0);
+        all.push(Arc::downgrade(&reservation));
+        reservation
     }
 }
 
@@ -79,7 +103,7 @@ pub(super) fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &Str
 }
 
 impl Cluster {
-    /// The latest deleted stream that still has the name or a subject that a request asks for.
+    /// A stream that still reserves the name or a subject that a request asks for.
     pub(in crate::jetstream) fn predecessor(&self, now: Time, account: &str, request: &Request<'_>) -> Option<u64> {
         let (Call::CreateStream(wanted) | Call::UpdateStream(wanted) | Call::RestoreStream(wanted)) = request.call
         else {
@@ -87,31 +111,38 @@ impl Cluster {
         };
         let draft = &self.leader.as_ref()?.draft;
         let (asked, mut steps) = (LazyCell::new(|| wanted_subjects(wanted, request)), work::STEP as usize);
+        // Too many subjects count as overlapping, and so do those that another meta leader has deleted.
+        let mut overlap = |subjects: &Vec<String>| {
+            steps = steps.saturating_sub(subjects.len().max(1));
+            steps == 0 || subjects.iter().any(|it| asked.overlaps_within(it.as_bytes(), &mut steps) != Some(false))
+        };
+        let ReservedSubjects { deleted, updated } = &draft.reserved_subjects;
         // The clock of the last meta leader may have been ahead.
         let mut recent = draft.directory.deleted_between(account, now - DELETE_NS, now + DELETE_NS);
-        let found = recent.find(|&(number, record)| {
+        let tombstone = recent.find(|&(number, record)| {
             let StreamRecord::Tombstone { name, deleted_at: Some(at), .. } = record else { return false };
-            // Subjects that another leader has deleted, or too many, count as overlapping.
-            let overlap = |subjects: &Vec<String>| {
-                steps = steps.saturating_sub(subjects.len());
-                steps == 0 || subjects.iter().any(|it| asked.overlaps_within(it.as_bytes(), &mut steps) != Some(false))
-            };
             awaited_servers(&self.peers, draft, number, record).next().is_some()
-                && (name == wanted || draft.reserved_subjects.0.get(&(*at, number)).is_none_or(overlap))
+                && (name == wanted || deleted.get(&(*at, number)).is_none_or(&mut overlap))
         });
+        let mut updates = updated.get(account).into_iter().flatten().filter_map(Weak::upgrade);
+        let is_reserving = |it: &Arc<Reservation>| {
+            it.name != wanted && draft.directory.record(it.number).is_some() && overlap(&it.subjects)
+        };
+        let found = tombstone.map(|(number, _)| number).or_else(|| Some(updates.find(is_reserving)?.number));
         work::count_undivided(work::STEP as usize - steps);
-        found.map(|(number, _)| number)
+        found
     }
 
-    /// Lets a barrier pass when the deletion of a [predecessor](Self::predecessor) has ended.
-    pub(in crate::jetstream) fn await_deletion(&mut self, context: &mut MetaContext<'_>, id: BarrierId, number: u64) {
+    /// Lets a barrier pass when the reservation of a [predecessor](Self::predecessor) may have ended.
+    pub(in crate::jetstream) fn await_predecessor(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        id: BarrierId,
+        number: u64,
+    ) {
         let draft = &self.leader.as_ref().expect("it has found the predecessor").draft;
         let record = draft.directory.record(number).expect("it was just found").clone();
-        self.pending_requests.begin(
-            context,
-            &self.peers,
-            draft,
-            PendingRequest { number, record, purpose: Purpose::Predecessor(id) },
-        );
+        let request = PendingRequest { number, record, purpose: Purpose::Predecessor(id) };
+        self.pending_requests.begin(context, &self.peers, draft, request);
     }
 }

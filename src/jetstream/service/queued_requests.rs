@@ -55,7 +55,7 @@ impl JetStream {
             && let Some(number) = cluster.predecessor(env.now.time(), &account.name, &request)
         {
             let id = self.requests.begin_barrier(env.now.tick(), &self.server, request, Clearance::First);
-            self.with_cluster(env, |cluster, context| cluster.await_deletion(context, id, number));
+            self.with_cluster(env, |cluster, context| cluster.await_predecessor(context, id, number));
             return;
         }
         match request.call {

@@ -388,6 +388,29 @@ fn neither_name_nor_subject_is_given_again_while_a_deletion_waits_for_a_silent_e
     cluster.resume(3);
 }
 
+#[test]
+fn a_subject_is_not_given_again_while_its_update_waits_for_a_silent_edge() {
+    skip_on_peer("it gives the subject at once");
+    let mut cluster = start(&[1]);
+    create(&mut cluster.caller(3), "S", &json!({"num_replicas": 1, "subjects": ["a", "b"]}));
+    let mut client = cluster[cluster.await_meta_leader()].client();
+    client.subscribe("answer.*", "1");
+    cluster.pause(3);
+    for (call, name, subject) in [("UPDATE", "S", "a"), ("CREATE", "T", "b")] {
+        let body = json!({"name": name, "subjects": [subject]}).to_string();
+        client.send(format!("PUB $JS.API.STREAM.{call}.{name} answer.{name} {}\r\n{body}\r\n", body.len()));
+    }
+    client.send("PUB $JS.API.STREAM.NAMES answer.names 0\r\n\r\n");
+    let mut answers = std::iter::repeat_with(|| client.next_msg());
+    let mut answer = |subject: &str| -> Value {
+        serde_json::from_slice(&answers.find(|it| it.subject == subject).expect("it has no end").payload)
+            .expect("a document")
+    };
+    assert_eq!(answer("answer.names")["streams"], json!(["S"]));
+    cluster.resume(3);
+    assert_eq!(answer("answer.T")["config"]["subjects"], json!(["b"]));
+}
+
 fn assert_only_used_is_set_aside(cluster: &Cluster) {
     let warnings = wait_for("the edge has caught up, and warns", ELECTION, || {
         let health = cluster[3].get("/healthz").json();
