@@ -187,7 +187,20 @@ impl<'a> RelayMessage<'a> {
                 put_numbered(out, DESCRIBED, *gather, &index.to_le_bytes());
                 out.extend_from_slice(info);
             }
-            _ => put_json(out, JSON, self),
+            Self::Command(..)
+            | Self::Committed(_)
+            | Self::Abandoned(_)
+            | Self::Channel(_)
+            | Self::Purged { .. }
+            | Self::Home(_)
+            | Self::Membership(_)
+            | Self::Mirror(_)
+            | Self::Number(_)
+            | Self::FenceRaised
+            | Self::Route(_)
+            | Self::Claims(_)
+            | Self::Handover(..)
+            | Self::ResumePulls(_) => put_json(out, JSON, self),
         }
     }
 
