@@ -88,6 +88,7 @@ impl AccessTable {
                 SharedSecret::Token(_) if self.is_required(kind) => Review::Denied,
                 SharedSecret::Token(_) => stays(Grant::open(Reason::Open(None))),
             },
+            // An identity includes its password.
             Reason::User(known) => {
                 self.review_user(self.successor_of(known), account, kind, |user| user.identity == known.identity)
             }

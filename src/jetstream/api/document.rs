@@ -5,7 +5,7 @@ use serde::de::value::Error;
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use serde_json::{Map, Value};
 
-/// A struct that clients send as an object. Its members are the fields of its derived `Deserialize`.
+/// A struct that clients send as an object. Its members are the fields of its derived `Deserialize`, so none may be flattened.
 pub(crate) trait Document: DeserializeOwned {
     /// The members that hold documents, and those that are accepted although they are no fields.
     const SPECIAL: &[(&str, Inner)] = &[];

@@ -41,7 +41,6 @@ impl JetStream {
     pub(in crate::jetstream) fn handover_frame(
         &mut self,
         env: &mut ShardEnv<'_>,
-
         from: ServerId,
         frame: &[u8],
     ) -> bool {

@@ -380,7 +380,6 @@ impl JetStream {
     pub(crate) fn traced(
         &mut self,
         env: &mut ShardEnv<'_>,
-
         mail: &ServiceMessage<'_>,
         is_only: bool,
     ) -> Option<StreamOutcome> {

@@ -154,6 +154,7 @@ impl<'a> MsgProto<'a> {
         }
         Some(message)
     }
+
     /// Its encoded size.
     #[inline]
     pub(crate) fn encoded_bytes(&self) -> usize {
