@@ -252,9 +252,9 @@ KNOWN = [
         ),
     ),
     Known(
-        "and that counts for `max_msg_size`",
+        "and that counts for `max_msg_size` and `max_bytes`",
         OUTCOME,
-        lambda case: case.step.body.get("commit") == "eob" and case.leat.startswith("10054"),
+        lambda case: case.step.body.get("commit") == "eob" and case.leat.startswith(("10054", "10077 maximum bytes")),
     ),
     Known(
         "`multi_last` with an `up_to_seq` beyond the last message",
@@ -537,12 +537,10 @@ KNOWN = [
         ),
     ),
     Known(
-        "in a replicated consumer with `last_per_subject` and `ack_policy: all`",
+        "in a replicated consumer with `last_per_subject`",
         r"/ack_floor/",
         lambda case: (
-            case.now.place.replicas
-            and (case.config.get("deliver_policy"), case.config.get("ack_policy")) == ("last_per_subject", "all")
-            and case.reference == 0
+            case.now.place.replicas and case.config.get("deliver_policy") == "last_per_subject" and case.reference == 0
         ),
     ),
     Known(
