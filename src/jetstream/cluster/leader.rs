@@ -425,10 +425,9 @@ impl Session<'_, '_> {
         if self.lack_majority(&servers, room) || adds_definitions && is_share_full {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
-        let keeps_subjects = config.subjects.starts_with(&assignment.config.subjects);
-        let _reservation = (!keeps_subjects).then(|| self.draft.reserved_subjects.add_updated(assignment));
+        let reservation = self.draft.reserved_subjects.add_updated(assignment, &config.subjects);
         self.revise(number, Some(config), servers);
-        self.ask(number, Purpose::Update { requester, _reservation });
+        self.ask(number, Purpose::Update { requester, _reservation: reservation });
         Ok(())
     }
 }

@@ -6,7 +6,7 @@
 //! fails for want of an answer, the stream keeps what it stores.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use super::directory::StreamRecord;
@@ -19,7 +19,6 @@ use crate::base::server_id::ServerId;
 use crate::base::subject::OverlapSet;
 use crate::base::work;
 use crate::jetstream::api::document;
-use crate::jetstream::api::limits::SUBJECT_BYTES_MAX;
 use crate::jetstream::api::requests::RestoreRequest;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::home::Request;
@@ -29,6 +28,8 @@ use crate::jetstream::update_barriers::BarrierId;
 pub(super) const DELETE_NS: i64 = 1_500_000_000;
 /// A server keeps what it stores later than this after a deletion. The rest of the wait allows for its clock and for a busy home.
 const LATE_NS: i64 = 1_000_000_000;
+/// Longer subjects are compared by so many tokens.
+const TOKENS_MAX: usize = 16;
 
 /// The subjects that streams have given up under this meta leader.
 #[derive(Debug, Default)]
@@ -39,7 +40,7 @@ pub(super) struct ReservedSubjects {
     updated: BTreeMap<String, Vec<Weak<Reservation>>>,
 }
 
-/// The subjects that a stream had before an update.
+/// The subjects that an update has removed.
 #[derive(Debug)]
 pub(super) struct Reservation {
     number: u64,
@@ -53,13 +54,18 @@ impl ReservedSubjects {
         self.deleted.insert((now, deleted.number), deleted.config.subjects.clone());
     }
 
-    pub(super) fn add_updated(&mut self, former: &Assignment) -> Arc<Reservation> {
-        let ((account, name), subjects) = (former.name(), former.config.subjects.clone());
+    /// `None` if the update keeps all subjects.
+    pub(super) fn add_updated(&mut self, former: &Assignment, kept: &[String]) -> Option<Arc<Reservation>> {
+        let ((account, name), kept) = (former.name(), BTreeSet::from_iter(kept));
+        let subjects = Vec::from_iter(former.config.subjects.iter().filter(|it| !kept.contains(it)).cloned());
+        if subjects.is_empty() {
+            return None;
+        }
         let reservation = Arc::new(Reservation { number: former.number, name, subjects });
         let all = self.updated.entry(account).or_default();
         all.retain(|it| it.strong_count() > 0);
         all.push(Arc::downgrade(&reservation));
-        reservation
+        Some(reservation)
     }
 }
 
@@ -73,7 +79,12 @@ fn wanted_subjects(name: &str, request: &Request<'_>) -> OverlapSet {
     };
     let named = config.map(|it| it.subjects).filter(|it| !it.is_empty()).unwrap_or_else(|| vec![name.to_owned()]);
     let mut subjects = OverlapSet::default();
-    named.iter().map(String::as_bytes).filter(|it| it.len() <= SUBJECT_BYTES_MAX).for_each(|it| subjects.insert(it));
+    for subject in &named {
+        match subject.match_indices('.').nth(TOKENS_MAX - 1) {
+            Some((end, _)) => subjects.insert(format!("{}.>", &subject[..end]).as_bytes()),
+            None => subjects.insert(subject.as_bytes()),
+        }
+    }
     subjects
 }
 
