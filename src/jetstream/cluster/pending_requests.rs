@@ -29,7 +29,7 @@ use crate::jetstream::update_barriers::{BarrierId, PASSED};
 const CHANGE_NS: i64 = 10_000_000_000;
 /// How long a list waits for a stream: clients give up after five seconds.
 const DESCRIBE_NS: i64 = 3_000_000_000;
-/// How often a request looks whether the update that reserves its subjects has ended.
+/// How often a request looks whether a reservation has ended that no server confirms.
 const RECHECK_NS: i64 = 100_000_000;
 
 /// Pending requests. Further requests are refused.

@@ -26,8 +26,10 @@ use crate::jetstream::update_barriers::BarrierId;
 
 /// How long a deletion waits for a server that seems to be online.
 pub(super) const DELETE_NS: i64 = 1_500_000_000;
-/// A server keeps what it stores later than this after a deletion. The rest of the wait allows for its clock and for a busy home.
-const LATE_NS: i64 = 1_000_000_000;
+/// How far a server's clock may be behind that of the meta leader.
+const SKEW_NS: i64 = 500_000_000;
+/// A server that hears of a change later than this has missed it.
+const LATE_NS: i64 = DELETE_NS - SKEW_NS;
 /// Longer subjects are compared by so many tokens.
 const TOKENS_MAX: usize = 16;
 
@@ -131,8 +133,12 @@ impl Cluster {
         // The clock of the last meta leader may have been ahead.
         let mut recent = draft.directory.deleted_between(account, now - DELETE_NS, now + DELETE_NS);
         let tombstone = recent.find(|&(number, record)| {
-            let StreamRecord::Tombstone { name, deleted_at: Some(at), .. } = record else { return false };
-            awaited_servers(&self.peers, draft, number, record).next().is_some()
+            let StreamRecord::Tombstone { name, servers, absent, deleted_at: Some(at), .. } = record else {
+                return false;
+            };
+            // Absent servers that may still serve it keep what they store from then on, by their own clocks.
+            let awaits_clocks = 2 * absent.len() >= servers.len() && now < *at + SKEW_NS;
+            (awaits_clocks || awaited_servers(&self.peers, draft, number, record).next().is_some())
                 && (name == wanted || deleted.get(&(*at, number)).is_none_or(&mut overlap))
         });
         let mut updates = updated.get(account).into_iter().flatten().filter_map(Weak::upgrade);
