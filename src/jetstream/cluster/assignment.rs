@@ -22,6 +22,9 @@ pub(in crate::jetstream) struct Assignment {
     pub(in crate::jetstream) number: u64,
     /// Begins at 0, and rises with each update.
     pub(in crate::jetstream) revision: u64,
+    /// When an update has last removed a subject.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) narrowed_at: Option<Time>,
     /// The revision that has set `config`, if later ones have only changed the servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) configured_at: Option<u64>,
@@ -64,6 +67,12 @@ pub(in crate::jetstream) struct Relocation {
 }
 
 impl Assignment {
+    /// Those that an update to this configuration takes away.
+    pub(super) fn removed_subjects<'a>(&'a self, update: &'a StreamConfig) -> impl Iterator<Item = &'a String> {
+        let kept = std::collections::BTreeSet::from_iter(&update.subjects);
+        self.config.subjects.iter().filter(move |it| !kept.contains(it))
+    }
+
     pub(super) fn name(&self) -> StreamName {
         (self.account.clone(), self.config.name.clone())
     }

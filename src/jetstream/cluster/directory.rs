@@ -108,6 +108,9 @@ pub(super) enum StreamRecord {
         absent: Vec<ServerId>,
         /// Leat 0.1.0 does not tell.
         deleted_at: Option<Time>,
+        /// That of its assignment.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        narrowed_at: Option<Time>,
     },
 }
 
@@ -121,6 +124,13 @@ impl StreamRecord {
         match self {
             Self::Assigned { assignment, .. } => Some(assignment),
             Self::Tombstone { .. } => None,
+        }
+    }
+
+    pub(super) fn narrowed_at(&self) -> Option<Time> {
+        match self {
+            Self::Assigned { assignment, .. } => assignment.narrowed_at,
+            Self::Tombstone { narrowed_at, .. } => *narrowed_at,
         }
     }
 
@@ -333,6 +343,7 @@ mod tests {
             servers: Vec::new(),
             absent: Vec::new(),
             deleted_at: None,
+            narrowed_at: None,
         };
         let (mut directory, tombstone) = (Directory::default(), Arc::new(tombstone));
         (1..=TOMBSTONES_MAX as u64).for_each(|number| _ = directory.set_stream(number, Some(tombstone.clone())));

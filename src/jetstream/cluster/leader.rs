@@ -258,7 +258,7 @@ impl Session<'_, '_> {
     fn delete(&mut self, number: u64) {
         let record = self.draft.directory.record(number).expect("the caller has found the stream");
         let ((account, name), servers) = (record.name(), record.servers().to_vec());
-        let now = self.context.now.time();
+        let (now, narrowed_at) = (self.context.now.time(), record.narrowed_at());
         self.draft.reserved_subjects.add_deleted(now, record.assignment().expect("it is deleted once"));
         self.draft.unborn.remove(&number);
         self.draft.barrier_tokens.remove(&number);
@@ -270,7 +270,8 @@ impl Session<'_, '_> {
         }
         self.delete_definitions(number);
         let absent = servers.iter().copied().filter(|id| !peers.is_online(*id)).collect();
-        self.record(number, Some(StreamRecord::Tombstone { account, name, servers, absent, deleted_at: Some(now) }));
+        let tombstone = StreamRecord::Tombstone { account, name, servers, absent, deleted_at: Some(now), narrowed_at };
+        self.record(number, Some(tombstone));
     }
 
     /// Deletes streams of an account that the catalog has forgotten.
@@ -425,7 +426,7 @@ impl Session<'_, '_> {
         if self.lack_majority(&servers, room) || adds_definitions && is_share_full {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
-        let reservation = self.draft.reserved_subjects.add_updated(assignment, &config.subjects);
+        let reservation = self.draft.reserved_subjects.add_updated(assignment, &config);
         self.revise(number, Some(config), servers);
         self.ask(number, Purpose::Update { requester, _reservation: reservation });
         Ok(())

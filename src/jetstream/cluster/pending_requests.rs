@@ -26,7 +26,7 @@ use crate::jetstream::reply_address;
 use crate::jetstream::update_barriers::{BarrierId, PASSED};
 
 /// How long a stream may be without a leader before its creation or update is answered with an error.
-const CHANGE_NS: i64 = 10_000_000_000;
+pub(super) const CHANGE_NS: i64 = 10_000_000_000;
 /// How long a list waits for a stream: clients give up after five seconds.
 const DESCRIBE_NS: i64 = 3_000_000_000;
 /// How often a request looks whether a reservation has ended that no server confirms.

@@ -3,21 +3,22 @@
 //!
 //! A server that has not heard of the change still acknowledges publishes. Those race with the change, and cannot be meant for a
 //! successor. A deletion waits for [`DELETE_NS`] at most, and a server that stores later sets the stream aside. After an update that
-//! fails for want of an answer, the stream keeps what it stores.
+//! fails for want of an answer, the stream keeps what it stores, and is set aside if it is deleted before its server has heard.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use super::directory::StreamRecord;
 use super::leader::Draft;
 use super::peers::Peers;
-use super::pending_requests::{PendingRequest, Purpose};
+use super::pending_requests::{CHANGE_NS, PendingRequest, Purpose};
 use super::{Assignment, Cluster, MetaContext};
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::base::subject::OverlapSet;
 use crate::base::work;
+use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::document;
 use crate::jetstream::api::requests::RestoreRequest;
 use crate::jetstream::api::subjects::Call;
@@ -57,9 +58,8 @@ impl ReservedSubjects {
     }
 
     /// `None` if the update keeps all subjects.
-    pub(super) fn add_updated(&mut self, former: &Assignment, kept: &[String]) -> Option<Arc<Reservation>> {
-        let ((account, name), kept) = (former.name(), BTreeSet::from_iter(kept));
-        let subjects = Vec::from_iter(former.config.subjects.iter().filter(|it| !kept.contains(it)).cloned());
+    pub(super) fn add_updated(&mut self, former: &Assignment, update: &StreamConfig) -> Option<Arc<Reservation>> {
+        let ((account, name), subjects) = (former.name(), Vec::from_iter(former.removed_subjects(update).cloned()));
         if subjects.is_empty() {
             return None;
         }
@@ -113,6 +113,34 @@ pub(super) fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &Str
         StreamRecord::Assigned { .. } => None,
     };
     missed.into_iter().chain(context.log.unconfirmed_since()).min()
+}
+
+/// When this server has heard late that streams have given up subjects, by their numbers.
+#[derive(Debug, Default)]
+pub(super) struct MissedUpdates(BTreeMap<u64, Time>);
+
+impl MissedUpdates {
+    /// Takes a change of the directory. For a stream that was deleted before this server heard of such an update, returns from when on
+    /// those subjects may have had a successor.
+    pub(super) fn follow(
+        &mut self,
+        now: Time,
+        number: u64,
+        old: Option<&StreamRecord>,
+        new: Option<&StreamRecord>,
+    ) -> Option<Time> {
+        let narrowed_at = new.and_then(StreamRecord::narrowed_at);
+        if old.is_some_and(|old| old.narrowed_at() != narrowed_at) && narrowed_at.is_some_and(|at| at + LATE_NS < now) {
+            self.0.insert(number, now);
+        }
+        if new.and_then(StreamRecord::assignment).is_some() {
+            return None;
+        }
+        let heard_at = self.0.remove(&number)?;
+        let StreamRecord::Tombstone { deleted_at: Some(deleted_at), .. } = new? else { return None };
+        // It may have missed earlier updates too, which were still pending.
+        narrowed_at.filter(|_| *deleted_at < heard_at + SKEW_NS).map(|at| at - CHANGE_NS)
+    }
 }
 
 impl Cluster {

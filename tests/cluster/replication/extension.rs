@@ -411,6 +411,25 @@ fn a_subject_is_not_given_again_while_its_update_waits_for_a_silent_edge() {
     assert_eq!(answer("answer.T")["config"]["subjects"], json!(["b"]));
 }
 
+#[test]
+fn an_edge_keeps_a_stream_that_was_deleted_before_it_heard_of_a_removed_subject() {
+    skip_on_peer("it sets nothing aside");
+    let mut cluster = start(&[1]);
+    let mut at_edge = cluster.caller(3);
+    for name in ["USED", "IDLE"] {
+        create(&mut at_edge, name, &json!({"num_replicas": 1}));
+        fill(&mut at_edge, name, 1..=1);
+    }
+    let mut at_hub = cluster.caller(cluster.await_meta_leader());
+    cluster.pause(3);
+    at_hub.send("$JS.API.STREAM.UPDATE.USED", &[], r#"{"name":"USED","subjects":["other"]}"#);
+    for name in ["USED", "IDLE"] {
+        at_hub.reply_to(&format!("$JS.API.STREAM.DELETE.{name}"), &[], "", ELECTION).expect("it is deleted");
+    }
+    cluster.resume(3);
+    assert_only_used_is_set_aside(&cluster);
+}
+
 fn assert_only_used_is_set_aside(cluster: &Cluster) {
     let warnings = wait_for("the edge has caught up, and warns", ELECTION, || {
         let health = cluster[3].get("/healthz").json();
