@@ -429,6 +429,17 @@ KNOWN = [
         diverges=False,
     ),
     Known(
+        "it names `max_msgs` for a replacement that exceeds `max_bytes`",
+        OUTCOME,
+        lambda case: (
+            case.limits.get("num_replicas", 1) > 1
+            and case.limits.get("max_msgs_per_subject", 0) > 0
+            and case.reference.startswith("10077 maximum messages")
+            and case.leat.startswith("10077 maximum bytes")
+        ),
+        diverges=False,
+    ),
+    Known(
         "it may also leave it before acknowledged ones",
         r"/ack_floor/",
         lambda case: (
@@ -544,9 +555,9 @@ KNOWN = [
         ),
     ),
     Known(
-        "changes `mem_storage` and makes filters of a work queue overlap",
+        "changes a fixed setting and makes filters of a work queue overlap",
         OUTCOME,
-        lambda case: case.reference.startswith("10100") and "storage type can not be updated" in case.leat,
+        lambda case: case.reference.startswith("10100") and re.match("10012 .*can not (be )?update", case.leat),
         diverges=False,
     ),
     Known(
