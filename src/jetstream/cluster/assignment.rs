@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use super::Inheritance;
@@ -22,9 +24,9 @@ pub(in crate::jetstream) struct Assignment {
     pub(in crate::jetstream) number: u64,
     /// Begins at 0, and rises with each update.
     pub(in crate::jetstream) revision: u64,
-    /// When an update has last removed a subject.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) narrowed_at: Option<Time>,
+    /// Subjects that its leader may still store, each with the revision that has removed it. See [`super::reservations`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) former_subjects: BTreeMap<String, u64>,
     /// The revision that has set `config`, if later ones have only changed the servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) configured_at: Option<u64>,
@@ -69,7 +71,7 @@ pub(in crate::jetstream) struct Relocation {
 impl Assignment {
     /// Those that an update to this configuration takes away.
     pub(super) fn removed_subjects<'a>(&'a self, update: &'a StreamConfig) -> impl Iterator<Item = &'a String> {
-        let kept = std::collections::BTreeSet::from_iter(&update.subjects);
+        let kept = BTreeSet::from_iter(&update.subjects);
         self.config.subjects.iter().filter(move |it| !kept.contains(it))
     }
 

@@ -108,9 +108,6 @@ pub(super) enum StreamRecord {
         absent: Vec<ServerId>,
         /// Leat 0.1.0 does not tell.
         deleted_at: Option<Time>,
-        /// That of its assignment.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        narrowed_at: Option<Time>,
     },
 }
 
@@ -124,13 +121,6 @@ impl StreamRecord {
         match self {
             Self::Assigned { assignment, .. } => Some(assignment),
             Self::Tombstone { .. } => None,
-        }
-    }
-
-    pub(super) fn narrowed_at(&self) -> Option<Time> {
-        match self {
-            Self::Assigned { assignment, .. } => assignment.narrowed_at,
-            Self::Tombstone { narrowed_at, .. } => *narrowed_at,
         }
     }
 
@@ -177,6 +167,8 @@ pub(super) struct Directory {
     tombstones: BTreeSet<u64>,
     /// The same by account and time.
     deletions: BTreeSet<((String, Time), u64)>,
+    /// The streams that have former subjects, by account.
+    narrowed: BTreeSet<(String, u64)>,
     loads: HashMap<ServerId, Load>,
     /// How many streams with several replicas each account has, if any.
     replicating: HashMap<String, i64>,
@@ -223,6 +215,10 @@ impl Directory {
     }
 
     fn count(&mut self, assignment: &Assignment, sign: i64) {
+        if !assignment.former_subjects.is_empty() {
+            let key = (assignment.account.clone(), assignment.number);
+            _ = if sign > 0 { self.narrowed.insert(key) } else { self.narrowed.remove(&key) };
+        }
         if assignment.servers.len() > 1 {
             let count = self.replicating.entry(assignment.account.clone()).or_default();
             *count += sign;
@@ -257,6 +253,12 @@ impl Directory {
     ) -> impl Iterator<Item = (u64, &StreamRecord)> {
         let [from, to] = [from, to].map(|time| ((account.to_owned(), time), 0));
         self.deletions.range(from..to).rev().map(|(_, number)| (*number, &*self.streams[number]))
+    }
+
+    /// The streams of an account that have former subjects.
+    pub(super) fn narrowed(&self, account: &str) -> impl Iterator<Item = &Assignment> {
+        let streams = self.narrowed.range((account.to_owned(), 0)..=(account.to_owned(), u64::MAX));
+        streams.filter_map(|(_, number)| self.assignment(*number))
     }
 
     pub(super) fn record(&self, number: u64) -> Option<&Arc<StreamRecord>> {
@@ -343,7 +345,6 @@ mod tests {
             servers: Vec::new(),
             absent: Vec::new(),
             deleted_at: None,
-            narrowed_at: None,
         };
         let (mut directory, tombstone) = (Directory::default(), Arc::new(tombstone));
         (1..=TOMBSTONES_MAX as u64).for_each(|number| _ = directory.set_stream(number, Some(tombstone.clone())));

@@ -11,7 +11,7 @@ use super::messages::{Message, Offer};
 use super::peers::Peers;
 use super::pending_requests::{PendingRequest, Purpose, unreachable};
 use super::placement::{self, Candidate, Site};
-use super::reservations::ReservedSubjects;
+use super::reservations::{ReservedSubjects, may_reserve_more};
 use super::{Assignment, MetaContext, Origin};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -258,7 +258,7 @@ impl Session<'_, '_> {
     fn delete(&mut self, number: u64) {
         let record = self.draft.directory.record(number).expect("the caller has found the stream");
         let ((account, name), servers) = (record.name(), record.servers().to_vec());
-        let (now, narrowed_at) = (self.context.now.time(), record.narrowed_at());
+        let now = self.context.now.time();
         self.draft.reserved_subjects.add_deleted(now, record.assignment().expect("it is deleted once"));
         self.draft.unborn.remove(&number);
         self.draft.barrier_tokens.remove(&number);
@@ -270,8 +270,7 @@ impl Session<'_, '_> {
         }
         self.delete_definitions(number);
         let absent = servers.iter().copied().filter(|id| !peers.is_online(*id)).collect();
-        let tombstone = StreamRecord::Tombstone { account, name, servers, absent, deleted_at: Some(now), narrowed_at };
-        self.record(number, Some(tombstone));
+        self.record(number, Some(StreamRecord::Tombstone { account, name, servers, absent, deleted_at: Some(now) }));
     }
 
     /// Deletes streams of an account that the catalog has forgotten.
@@ -426,9 +425,11 @@ impl Session<'_, '_> {
         if self.lack_majority(&servers, room) || adds_definitions && is_share_full {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
-        let reservation = self.draft.reserved_subjects.add_updated(assignment, &config);
+        if !may_reserve_more(assignment) && assignment.removed_subjects(&config).next().is_some() {
+            return Err(errors::TOO_MANY_REQUESTS);
+        }
         self.revise(number, Some(config), servers);
-        self.ask(number, Purpose::Update { requester, _reservation: reservation });
+        self.ask(number, Purpose::Update(requester));
         Ok(())
     }
 }

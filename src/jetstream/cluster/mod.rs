@@ -578,6 +578,9 @@ impl Cluster {
                 self.asked(context, Asked { by: (from, ticket), assignment, question });
             }
             Message::Answered { ticket, answer, is_sent } => {
+                if let Some((number, revision)) = self.pending_requests.asked_revision(ticket) {
+                    self.if_leading(context, |session, _| session.free_subjects(number, revision));
+                }
                 self.pending_requests.answered(context, &self.peers, (from, ticket), answer, is_sent);
             }
             Message::Withdrawn(numbers) => {

@@ -14,7 +14,7 @@ use super::directory::StreamRecord;
 use super::leader::Draft;
 use super::messages::{Message, Question};
 use super::peers::Peers;
-use super::reservations::{DELETE_NS, Reservation, awaited_servers};
+use super::reservations::{DELETE_NS, awaited_servers};
 use super::{Assignment, Fingerprint, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -26,8 +26,8 @@ use crate::jetstream::reply_address;
 use crate::jetstream::update_barriers::{BarrierId, PASSED};
 
 /// How long a stream may be without a leader before its creation or update is answered with an error.
-pub(super) const CHANGE_NS: i64 = 10_000_000_000;
-/// How long a list waits for a stream: clients give up after five seconds.
+const CHANGE_NS: i64 = 10_000_000_000;
+/// How long a list or a successor waits for a stream: clients give up after five seconds.
 const DESCRIBE_NS: i64 = 3_000_000_000;
 /// How often a request looks whether a reservation has ended that no server confirms.
 const RECHECK_NS: i64 = 100_000_000;
@@ -46,11 +46,7 @@ pub(super) struct PendingRequest {
 pub(super) enum Purpose {
     /// Also of a stream that exists.
     Create(Requester),
-    Update {
-        requester: Requester,
-        /// Ends with the request.
-        _reservation: Option<Arc<Reservation>>,
-    },
+    Update(Requester),
     /// An update for a requester that may be of another account.
     Move(Requester),
     CancelMove(Requester),
@@ -76,7 +72,7 @@ impl Purpose {
     pub(super) fn into_requester(self) -> Option<Requester> {
         match self {
             Self::Create(requester)
-            | Self::Update { requester, .. }
+            | Self::Update(requester)
             | Self::Move(requester)
             | Self::CancelMove(requester)
             | Self::Restore(requester)
@@ -88,7 +84,7 @@ impl Purpose {
     fn question(&self, reply: impl Fn(&Requester) -> Vec<u8>) -> Option<Question> {
         match self {
             Self::Create(requester) => Some(Question::Create(reply(requester))),
-            Self::Update { requester, .. } => Some(Question::Update(reply(requester))),
+            Self::Update(requester) => Some(Question::Update(reply(requester))),
             Self::Restore(requester) => Some(Question::Restore(reply(requester))),
             Self::Move(_) => Some(Question::Update(Vec::new())),
             Self::CancelMove(_) => Some(Question::CancelMove),
@@ -96,7 +92,9 @@ impl Purpose {
             Self::Barrier { update, token, is_older, .. } => {
                 Some(Question::Barrier { update: update.clone(), token: *token, is_older: *is_older })
             }
-            Self::Delete(_) | Self::Predecessor(_) => None,
+            // Like a repeated creation, it is answered when the stream has the configuration.
+            Self::Predecessor(_) => Some(Question::Create(Vec::new())),
+            Self::Delete(_) => None,
         }
     }
 }
@@ -165,6 +163,7 @@ impl PendingRequests {
         let awaited = Vec::from_iter(awaited_servers(peers, draft, request.number, &request.record));
         let only_waits = !awaited.is_empty() || matches!(request.purpose, Purpose::Predecessor(_));
         let timeout = match request.purpose {
+            Purpose::Predecessor(_) if request.record.assignment().is_some() => DESCRIBE_NS,
             Purpose::Predecessor(_) if awaited.is_empty() => RECHECK_NS,
             Purpose::Delete(_) | Purpose::Predecessor(_) => DELETE_NS,
             Purpose::Describe { .. } => DESCRIBE_NS,
@@ -176,7 +175,7 @@ impl PendingRequests {
         self.deadlines.insert((deadline, ticket));
         self.running.insert(ticket, Running { request, deadline, awaited });
         match record.assignment() {
-            _ if only_waits => {}
+            None if only_waits => {}
             None => self.give_up(context, ticket, &errors::UNAVAILABLE),
             Some(assignment) => match unreachable(peers, assignment) {
                 Some(error) => self.give_up(context, ticket, &error),
@@ -221,6 +220,13 @@ impl PendingRequests {
         Some(request)
     }
 
+    /// The number of a stream, and the revision that it has if its leader answers this request.
+    pub(super) fn asked_revision(&self, ticket: u64) -> Option<(u64, u64)> {
+        let PendingRequest { number, record, purpose } = &self.running.get(&ticket)?.request;
+        matches!(purpose, Purpose::Create(_) | Purpose::Update(_) | Purpose::Predecessor(_))
+            .then_some((*number, record.assignment()?.revision))
+    }
+
     pub(super) fn answered(
         &mut self,
         context: &mut MetaContext<'_>,
@@ -237,6 +243,7 @@ impl PendingRequests {
         match self.end(ticket).map(|request| request.purpose) {
             Some(Purpose::Describe { gather, index }) => self.parts.push(Part { gather, index, info: Ok(answer) }),
             Some(Purpose::Barrier { id, .. }) => id.answer(context.out, answer.as_bytes() == PASSED),
+            Some(Purpose::Predecessor(id)) => id.answer(context.out, true),
             purpose => match purpose.and_then(Purpose::into_requester) {
                 Some(requester) if is_sent => {
                     _ = reply_address::send_copy(context.out, &requester.reply, answer.as_bytes())
@@ -289,7 +296,7 @@ impl PendingRequests {
             }
             Purpose::Describe { gather, index } => self.parts.push(Part { gather, index, info: Err(record.name().1) }),
             Purpose::Barrier { id, .. } => id.answer(context.out, false),
-            Purpose::Predecessor(id) => id.answer(context.out, true),
+            Purpose::Predecessor(id) => id.answer(context.out, record.assignment().is_none()),
             other => other.into_requester().iter().for_each(|requester| context.refuse(requester, error)),
         }
     }
@@ -303,7 +310,7 @@ impl PendingRequests {
             (Purpose::Describe { gather, index }, _) => {
                 self.parts.push(Part { gather, index, info: Ok(String::new()) })
             }
-            (Purpose::Create(requester) | Purpose::Update { requester, .. }, Some(assignment)) => {
+            (Purpose::Create(requester) | Purpose::Update(requester), Some(assignment)) => {
                 let info = StreamInfo {
                     page: None,
                     config: &shown_config(&assignment.config),

@@ -54,9 +54,9 @@ impl Session<'_, '_> {
             // A server that comes back to a stream is no founder.
             boots.clear();
         }
-        if config.as_ref().is_some_and(|config| assignment.removed_subjects(config).next().is_some()) {
-            assignment.narrowed_at = Some(self.context.now.time());
-        }
+        let removed = config.iter().flat_map(|config| assignment.removed_subjects(config));
+        let removed = Vec::from_iter(removed.map(|subject| (subject.clone(), assignment.revision)));
+        assignment.former_subjects.extend(removed);
         if config.as_ref().is_some_and(|config| config.gets_interest_after(&assignment.config)) {
             assignment.barrier_token = self.draft.barrier_tokens.remove(&number);
         }

@@ -7,7 +7,7 @@ use super::confirmation::Confirmation;
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Message, Offer, Question};
 use super::peers::Peers;
-use super::reservations::{MissedUpdates, absent_since};
+use super::reservations::absent_since;
 use super::{Assignment, Fence, MetaContext, Origin, Overdue};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -80,7 +80,6 @@ pub(super) struct Replicas {
     pub(super) found: BTreeMap<u64, StreamName>,
     /// Streams that no home is told of before the directory is current: they may have moved away since.
     deferred: BTreeSet<u64>,
-    missed_updates: MissedUpdates,
     trust: Trust,
     pub(super) confirmation: Confirmation,
     pub(super) suspicion_end: Option<Tick>,
@@ -120,8 +119,6 @@ impl Replicas {
         new: Option<&StreamRecord>,
     ) {
         let is_named = |record: &&StreamRecord| record.servers().contains(&me);
-        let may_have_served = self.leads(number) || old.is_some_and(|it| it.servers() == [me]);
-        let missed_since = self.missed_updates.follow(context.now.time(), number, old, new).filter(|_| may_have_served);
         let was_deferred = self.deferred.remove(&number);
         self.unrecorded.remove(&(Topic::Overtaking, number));
         self.unrecorded.remove(&(Topic::LostUpdate, number));
@@ -177,8 +174,7 @@ impl Replicas {
                 self.missing.remove(&number);
                 self.set_leading(number, false);
                 let (account, name) = record.name();
-                let absent_since = absent_since(context, me, record).into_iter().chain(missed_since).min();
-                let command = ReplicaCommand::Withdraw { number, absent_since };
+                let command = ReplicaCommand::Withdraw { number, absent_since: absent_since(context, me, record) };
                 context.command(Some(Change::Withdrawal(number)), Command::Replica { account, name, command });
             }
             (_, None) => drop(self.withdrawn.remove(&number)),

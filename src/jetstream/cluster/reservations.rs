@@ -1,25 +1,23 @@
-//! What a stream gives up stays reserved until the request that has taken it away is answered: its name and subjects after a deletion,
-//! its former subjects after an update. A request that wants them waits undecided at a [barrier](crate::jetstream::update_barriers).
+//! What a stream gives up stays reserved while a server that has not heard of it may acknowledge publishes, so none of those can be meant
+//! for a successor. A request that would make one waits undecided at a [barrier](crate::jetstream::update_barriers).
 //!
-//! A server that has not heard of the change still acknowledges publishes. Those race with the change, and cannot be meant for a
-//! successor. A deletion waits for [`DELETE_NS`] at most, and a server that stores later sets the stream aside. After an update that
-//! fails for want of an answer, the stream keeps what it stores, and is set aside if it is deleted before its server has heard.
+//! The subjects that an update removes stay in the assignment until the stream's leader answers. If it does not, the successor is refused.
+//! A deletion frees name and subjects after [`DELETE_NS`] at the latest, and a server that stores later sets the stream aside.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
 
 use super::directory::StreamRecord;
-use super::leader::Draft;
+use super::leader::{Draft, Session};
 use super::peers::Peers;
-use super::pending_requests::{CHANGE_NS, PendingRequest, Purpose};
+use super::pending_requests::{PendingRequest, Purpose};
 use super::{Assignment, Cluster, MetaContext};
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::base::subject::OverlapSet;
 use crate::base::work;
-use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::document;
+use crate::jetstream::api::limits::COMPARISONS_MAX;
 use crate::jetstream::api::requests::RestoreRequest;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::home::Request;
@@ -33,41 +31,32 @@ const SKEW_NS: i64 = 500_000_000;
 const LATE_NS: i64 = DELETE_NS - SKEW_NS;
 /// Longer subjects are compared by so many tokens.
 const TOKENS_MAX: usize = 16;
+/// A stream with so many bytes of former subjects gives up no more.
+const FORMER_BYTES_MAX: usize = 256 << 10;
 
-/// The subjects that streams have given up under this meta leader.
+/// The subjects of the streams that this meta leader has deleted lately, by time and number.
 #[derive(Debug, Default)]
-pub(super) struct ReservedSubjects {
-    /// Of the latest deletions, by time and number.
-    deleted: BTreeMap<(Time, u64), Vec<String>>,
-    /// By account. Each lasts as long as the pending request of its update.
-    updated: BTreeMap<String, Vec<Weak<Reservation>>>,
-}
-
-/// The subjects that an update has removed.
-#[derive(Debug)]
-pub(super) struct Reservation {
-    number: u64,
-    name: String,
-    subjects: Vec<String>,
-}
+pub(super) struct ReservedSubjects(BTreeMap<(Time, u64), Vec<String>>);
 
 impl ReservedSubjects {
     pub(super) fn add_deleted(&mut self, now: Time, deleted: &Assignment) {
-        self.deleted = self.deleted.split_off(&(now - DELETE_NS, 0));
-        self.deleted.insert((now, deleted.number), deleted.config.subjects.clone());
+        let subjects = deleted.config.subjects.iter().chain(deleted.former_subjects.keys());
+        self.0 = self.0.split_off(&(now - DELETE_NS, 0));
+        self.0.insert((now, deleted.number), subjects.cloned().collect());
     }
+}
 
-    /// `None` if the update keeps all subjects.
-    pub(super) fn add_updated(&mut self, former: &Assignment, update: &StreamConfig) -> Option<Arc<Reservation>> {
-        let ((account, name), subjects) = (former.name(), Vec::from_iter(former.removed_subjects(update).cloned()));
-        if subjects.is_empty() {
-            return None;
+pub(super) fn may_reserve_more(stream: &Assignment) -> bool {
+    stream.former_subjects.keys().map(String::len).sum::<usize>() < FORMER_BYTES_MAX
+}
+
+impl Session<'_, '_> {
+    /// The leader of a stream has this revision.
+    pub(super) fn free_subjects(&mut self, number: u64, revision: u64) {
+        let stream = self.draft.directory.assignment(number);
+        if stream.is_some_and(|it| it.former_subjects.values().any(|removed| *removed <= revision)) {
+            self.amend(number, |it| it.former_subjects.retain(|_, removed| *removed > revision));
         }
-        let reservation = Arc::new(Reservation { number: former.number, name, subjects });
-        let all = self.updated.entry(account).or_default();
-        all.retain(|it| it.strong_count() > 0);
-        all.push(Arc::downgrade(&reservation));
-        Some(reservation)
     }
 }
 
@@ -115,34 +104,6 @@ pub(super) fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &Str
     missed.into_iter().chain(context.log.unconfirmed_since()).min()
 }
 
-/// When this server has heard late that streams have given up subjects, by their numbers.
-#[derive(Debug, Default)]
-pub(super) struct MissedUpdates(BTreeMap<u64, Time>);
-
-impl MissedUpdates {
-    /// Takes a change of the directory. For a stream that was deleted before this server heard of such an update, returns from when on
-    /// those subjects may have had a successor.
-    pub(super) fn follow(
-        &mut self,
-        now: Time,
-        number: u64,
-        old: Option<&StreamRecord>,
-        new: Option<&StreamRecord>,
-    ) -> Option<Time> {
-        let narrowed_at = new.and_then(StreamRecord::narrowed_at);
-        if old.is_some_and(|old| old.narrowed_at() != narrowed_at) && narrowed_at.is_some_and(|at| at + LATE_NS < now) {
-            self.0.insert(number, now);
-        }
-        if new.and_then(StreamRecord::assignment).is_some() {
-            return None;
-        }
-        let heard_at = self.0.remove(&number)?;
-        let StreamRecord::Tombstone { deleted_at: Some(deleted_at), .. } = new? else { return None };
-        // It may have missed earlier updates too, which were still pending.
-        narrowed_at.filter(|_| *deleted_at < heard_at + SKEW_NS).map(|at| at - CHANGE_NS)
-    }
-}
-
 impl Cluster {
     /// A stream that still reserves the name or a subject that a request asks for.
     pub(in crate::jetstream) fn predecessor(&self, now: Time, account: &str, request: &Request<'_>) -> Option<u64> {
@@ -157,7 +118,6 @@ impl Cluster {
             steps = steps.saturating_sub(subjects.len().max(1));
             steps == 0 || subjects.iter().any(|it| asked.overlaps_within(it.as_bytes(), &mut steps) != Some(false))
         };
-        let ReservedSubjects { deleted, updated } = &draft.reserved_subjects;
         // The clock of the last meta leader may have been ahead.
         let mut recent = draft.directory.deleted_between(account, now - DELETE_NS, now + DELETE_NS);
         let tombstone = recent.find(|&(number, record)| {
@@ -167,14 +127,21 @@ impl Cluster {
             // Absent servers that may still serve it keep what they store from then on, by their own clocks.
             let awaits_clocks = 2 * absent.len() >= servers.len() && now < *at + SKEW_NS;
             (awaits_clocks || awaited_servers(&self.peers, draft, number, record).next().is_some())
-                && (name == wanted || deleted.get(&(*at, number)).is_none_or(&mut overlap))
+                && (name == wanted || draft.reserved_subjects.0.get(&(*at, number)).is_none_or(&mut overlap))
         });
-        let mut updates = updated.get(account).into_iter().flatten().filter_map(Weak::upgrade);
-        let is_reserving = |it: &Arc<Reservation>| {
-            it.name != wanted && draft.directory.record(it.number).is_some() && overlap(&it.subjects)
+        // These do not expire, so they are compared as far as the catalog compares.
+        let mut more_steps = COMPARISONS_MAX;
+        let is_wanted = |stream: &&Assignment| {
+            stream.config.name != wanted
+                && stream
+                    .former_subjects
+                    .keys()
+                    .any(|it| asked.overlaps_within(it.as_bytes(), &mut more_steps) != Some(false))
         };
-        let found = tombstone.map(|(number, _)| number).or_else(|| Some(updates.find(is_reserving)?.number));
-        work::count_undivided(work::STEP as usize - steps);
+        let found = tombstone
+            .map(|(number, _)| number)
+            .or_else(|| Some(draft.directory.narrowed(account).find(is_wanted)?.number));
+        work::count_undivided((work::STEP as usize - steps) + (COMPARISONS_MAX - more_steps));
         found
     }
 

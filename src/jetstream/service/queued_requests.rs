@@ -54,6 +54,10 @@ impl JetStream {
         if let Some((cluster, account)) = self.cluster.as_ref().zip(self.server.accounts.get(request.passed.account))
             && let Some(number) = cluster.predecessor(env.now.time(), &account.name, &request)
         {
+            if clearance == Clearance::Failed {
+                self.refuse(env, place, request, &errors::UNAVAILABLE);
+                return self.requests.release_after(&request);
+            }
             let id = self.requests.begin_barrier(env.now.tick(), &self.server, request, Clearance::First);
             self.with_cluster(env, |cluster, context| cluster.await_predecessor(context, id, number));
             return;

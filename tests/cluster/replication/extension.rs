@@ -412,22 +412,24 @@ fn a_subject_is_not_given_again_while_its_update_waits_for_a_silent_edge() {
 }
 
 #[test]
-fn an_edge_keeps_a_stream_that_was_deleted_before_it_heard_of_a_removed_subject() {
-    skip_on_peer("it sets nothing aside");
+fn a_subject_stays_reserved_under_another_meta_leader_until_its_stream_is_back() {
+    skip_on_peer("it gives the subject at once");
     let mut cluster = start(&[1]);
-    let mut at_edge = cluster.caller(3);
-    for name in ["USED", "IDLE"] {
-        create(&mut at_edge, name, &json!({"num_replicas": 1}));
-        fill(&mut at_edge, name, 1..=1);
-    }
-    let mut at_hub = cluster.caller(cluster.await_meta_leader());
+    create(&mut cluster.caller(3), "S", &json!({"num_replicas": 1, "subjects": ["a", "b"]}));
+    let leader = cluster.await_meta_leader();
+    let mut caller = cluster.caller(leader);
     cluster.pause(3);
-    at_hub.send("$JS.API.STREAM.UPDATE.USED", &[], r#"{"name":"USED","subjects":["other"]}"#);
-    for name in ["USED", "IDLE"] {
-        at_hub.reply_to(&format!("$JS.API.STREAM.DELETE.{name}"), &[], "", ELECTION).expect("it is deleted");
-    }
-    cluster.resume(3);
-    assert_only_used_is_set_aside(&cluster);
+    caller.send("$JS.API.STREAM.UPDATE.S", &[], r#"{"name":"S","subjects":["a"]}"#);
+    assert_eq!(caller.expect("STREAM.NAMES", &json!({"subject": "b"}))["total"], 0);
+    [3, leader].into_iter().for_each(|server| cluster.kill(server));
+    cluster.restart(leader);
+    let mut caller = cluster.caller(cluster.await_meta_leader());
+    create(&mut caller, "UNRELATED", &json!({"num_replicas": 1}));
+    let successor = json!({"name": "T", "subjects": ["b"]});
+    let early = caller.attempt("$JS.API.STREAM.CREATE.T", &[], &successor.to_string(), ELECTION);
+    assert_eq!(error_of(&early.expect("it is refused")), 10008);
+    cluster.restart(3);
+    caller.expect("STREAM.CREATE.T", &successor);
 }
 
 fn assert_only_used_is_set_aside(cluster: &Cluster) {
