@@ -121,6 +121,11 @@ impl Leader {
 
     /// Leadership is lost. What has waited may still be committed, so its clients are told to ask again.
     pub(super) fn end(self, context: &mut MetaContext<'_>) {
+        for (_, waiting) in &self.draft.waiting {
+            if let Waiting::PendingRequest(PendingRequest { purpose: Purpose::Predecessor(id), .. }) = waiting {
+                id.answer(context.out, false);
+            }
+        }
         let requesters = self.draft.waiting.into_iter().filter_map(|(_, waiting)| match waiting {
             Waiting::Answer(requester, _) => Some(requester),
             Waiting::PendingRequest(request) => request.purpose.into_requester(),

@@ -152,9 +152,13 @@ impl Cluster {
         id: BarrierId,
         number: u64,
     ) {
-        let draft = &self.leader.as_ref().expect("it has found the predecessor").draft;
-        let record = draft.directory.record(number).expect("it was just found").clone();
+        let leader = self.leader.as_mut().expect("it has found the predecessor");
+        let record = leader.draft.directory.record(number).expect("it was just found").clone();
+        if record.assignment().is_some() {
+            // The stream applies the assignment that it is asked with, so that has to be committed.
+            return leader.split(context, &self.peers).1.ask(number, Purpose::Predecessor(id));
+        }
         let request = PendingRequest { number, record, purpose: Purpose::Predecessor(id) };
-        self.pending_requests.begin(context, &self.peers, draft, request);
+        self.pending_requests.begin(context, &self.peers, &leader.draft, request);
     }
 }
