@@ -261,6 +261,11 @@ impl Directory {
         streams.filter_map(|(_, number)| self.assignment(*number))
     }
 
+    /// The numbers of those of all accounts.
+    pub(super) fn all_narrowed(&self) -> impl Iterator<Item = u64> {
+        self.narrowed.iter().map(|(_, number)| *number)
+    }
+
     pub(super) fn record(&self, number: u64) -> Option<&Arc<StreamRecord>> {
         self.streams.get(&number)
     }

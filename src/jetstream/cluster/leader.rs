@@ -43,6 +43,8 @@ pub(super) struct Leader {
     offers_awaited: HashMap<ServerId, Tick>,
     /// Those that have come, and wait for a [succession](super::succession): its streams come first.
     pub(super) offers: Vec<(ServerId, Offer)>,
+    /// When streams with [former subjects](super::reservations) are asked next.
+    pub(super) confirmations_due: Option<Tick>,
 }
 
 /// The directory as it will be when all is committed, and what waits for that.
@@ -100,7 +102,7 @@ impl Leader {
             barrier_tokens: HashMap::new(),
             reserved_subjects: ReservedSubjects::default(),
         };
-        Self { catalog, draft, offers_awaited: HashMap::new(), offers: Vec::new() }
+        Self { catalog, draft, offers_awaited: HashMap::new(), offers: Vec::new(), confirmations_due: None }
     }
 
     /// Whether a server may still bring streams along. Until then no name is known to be free: an application that
@@ -121,11 +123,6 @@ impl Leader {
 
     /// Leadership is lost. What has waited may still be committed, so its clients are told to ask again.
     pub(super) fn end(self, context: &mut MetaContext<'_>) {
-        for (_, waiting) in &self.draft.waiting {
-            if let Waiting::PendingRequest(PendingRequest { purpose: Purpose::Predecessor(id), .. }) = waiting {
-                id.answer(context.out, false);
-            }
-        }
         let requesters = self.draft.waiting.into_iter().filter_map(|(_, waiting)| match waiting {
             Waiting::Answer(requester, _) => Some(requester),
             Waiting::PendingRequest(request) => request.purpose.into_requester(),

@@ -578,9 +578,7 @@ impl Cluster {
                 self.asked(context, Asked { by: (from, ticket), assignment, question });
             }
             Message::Answered { ticket, answer, is_sent } => {
-                if let Some((number, revision)) = self.pending_requests.asked_revision(ticket) {
-                    self.if_leading(context, |session, _| session.free_subjects(number, revision));
-                }
+                self.free_subjects(context, ticket);
                 self.pending_requests.answered(context, &self.peers, (from, ticket), answer, is_sent);
             }
             Message::Withdrawn(numbers) => {
@@ -806,6 +804,7 @@ impl Cluster {
                 self.pending_requests.begin(context, &self.peers, &leader.draft, request);
             }
         }
+        let updates = self.confirm_updates(context);
         let pending_requests = self.pending_requests.expire(context);
         if let Some(leader) = &mut self.leader {
             let (catalog, mut session) = leader.split(context, &self.peers);
@@ -824,7 +823,7 @@ impl Cluster {
             context.log.groups.postpone_handover(of, context.now.tick());
         }
         let is_busy = has_requests
-            || !self.pending_requests.is_empty()
+            || self.pending_requests.has_any_of_clients()
             || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
         for number in self.handovers.take_ready(context, &self.directory, &self.peers, is_busy) {
             self.continue_handover(context, number);
@@ -835,6 +834,7 @@ impl Cluster {
         self.requests.mirrors.review(context, &self.directory, &self.peers);
         self.report_unknown_streams(context);
         let deadlines = [
+            updates,
             pending_requests,
             oversized,
             self.requests.delayed.release(context),

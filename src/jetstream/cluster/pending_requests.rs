@@ -54,6 +54,8 @@ pub(super) enum Purpose {
     Delete(Requester),
     /// A [reservation](super::reservations) that holds up another request.
     Predecessor(BarrierId),
+    /// Stands in for an update whose answer would have ended a reservation.
+    Confirm,
     /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
     Barrier {
         id: BarrierId,
@@ -77,7 +79,7 @@ impl Purpose {
             | Self::CancelMove(requester)
             | Self::Restore(requester)
             | Self::Delete(requester) => Some(requester),
-            Self::Predecessor(_) | Self::Barrier { .. } | Self::Describe { .. } => None,
+            Self::Predecessor(_) | Self::Confirm | Self::Barrier { .. } | Self::Describe { .. } => None,
         }
     }
 
@@ -93,8 +95,8 @@ impl Purpose {
                 Some(Question::Barrier { update: update.clone(), token: *token, is_older: *is_older })
             }
             // Like a repeated creation, it is answered when the stream has the configuration.
-            Self::Predecessor(_) => Some(Question::Create(Vec::new())),
-            Self::Delete(_) => None,
+            Self::Confirm => Some(Question::Create(Vec::new())),
+            Self::Delete(_) | Self::Predecessor(_) => None,
         }
     }
 }
@@ -145,8 +147,9 @@ impl PendingRequests {
         Self { last_ticket: fastrand::u64(..1 << 62), ..Self::default() }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.running.is_empty()
+    /// A handover of the meta leader waits for those.
+    pub(super) fn has_any_of_clients(&self) -> bool {
+        self.running.values().any(|it| !matches!(it.request.purpose, Purpose::Confirm))
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -223,8 +226,25 @@ impl PendingRequests {
     /// The number of a stream, and the revision that it has if its leader answers this request.
     pub(super) fn asked_revision(&self, ticket: u64) -> Option<(u64, u64)> {
         let PendingRequest { number, record, purpose } = &self.running.get(&ticket)?.request;
-        matches!(purpose, Purpose::Create(_) | Purpose::Update(_) | Purpose::Predecessor(_))
+        matches!(purpose, Purpose::Create(_) | Purpose::Update(_) | Purpose::Confirm)
             .then_some((*number, record.assignment()?.revision))
+    }
+
+    /// Whether the answer to a request will tell that a stream has this assignment.
+    pub(super) fn asks_for(&self, stream: &Assignment) -> bool {
+        self.tickets(stream.number)
+            .into_iter()
+            .any(|it| self.asked_revision(it) == Some((stream.number, stream.revision)))
+    }
+
+    /// A stream has freed subjects, so the requests that wait for it are judged again.
+    pub(super) fn release_successors(&mut self, context: &mut MetaContext<'_>, number: u64) {
+        for ticket in self.tickets(number) {
+            if let Purpose::Predecessor(id) = self.running[&ticket].request.purpose {
+                self.end(ticket);
+                id.answer(context.out, true);
+            }
+        }
     }
 
     pub(super) fn answered(
@@ -243,7 +263,6 @@ impl PendingRequests {
         match self.end(ticket).map(|request| request.purpose) {
             Some(Purpose::Describe { gather, index }) => self.parts.push(Part { gather, index, info: Ok(answer) }),
             Some(Purpose::Barrier { id, .. }) => id.answer(context.out, answer.as_bytes() == PASSED),
-            Some(Purpose::Predecessor(id)) => id.answer(context.out, true),
             purpose => match purpose.and_then(Purpose::into_requester) {
                 Some(requester) if is_sent => {
                     _ = reply_address::send_copy(context.out, &requester.reply, answer.as_bytes())
@@ -342,7 +361,10 @@ impl PendingRequests {
     /// The catalog has gone, and its lists and barriers with it.
     pub(super) fn catalog_lost(&mut self, context: &mut MetaContext<'_>) {
         let is_for_catalog = |it: &Running| {
-            matches!(it.request.purpose, Purpose::Describe { .. } | Purpose::Barrier { .. } | Purpose::Predecessor(_))
+            matches!(
+                it.request.purpose,
+                Purpose::Describe { .. } | Purpose::Barrier { .. } | Purpose::Predecessor(_) | Purpose::Confirm
+            )
         };
         for ticket in
             Vec::from_iter(self.running.iter().filter(|(_, it)| is_for_catalog(it)).map(|(ticket, _)| *ticket))

@@ -8,11 +8,11 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use super::directory::StreamRecord;
-use super::leader::{Draft, Session};
+use super::leader::{Draft, Leader};
 use super::peers::Peers;
 use super::pending_requests::{PendingRequest, Purpose};
 use super::{Assignment, Cluster, MetaContext};
-use crate::base::clock::Time;
+use crate::base::clock::{Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::base::subject::OverlapSet;
 use crate::base::work;
@@ -29,6 +29,8 @@ pub(super) const DELETE_NS: i64 = 1_500_000_000;
 const SKEW_NS: i64 = 500_000_000;
 /// A server that hears of a change later than this has missed it.
 const LATE_NS: i64 = DELETE_NS - SKEW_NS;
+/// How often the meta leader looks for streams to ask, while any has former subjects.
+const CONFIRM_NS: i64 = 500_000_000;
 /// Longer subjects are compared by so many tokens.
 const TOKENS_MAX: usize = 16;
 /// A stream with so many bytes of former subjects gives up no more.
@@ -48,16 +50,6 @@ impl ReservedSubjects {
 
 pub(super) fn may_reserve_more(stream: &Assignment) -> bool {
     stream.former_subjects.keys().map(String::len).sum::<usize>() < FORMER_BYTES_MAX
-}
-
-impl Session<'_, '_> {
-    /// The leader of a stream has this revision.
-    pub(super) fn free_subjects(&mut self, number: u64, revision: u64) {
-        let stream = self.draft.directory.assignment(number);
-        if stream.is_some_and(|it| it.former_subjects.values().any(|removed| *removed <= revision)) {
-            self.amend(number, |it| it.former_subjects.retain(|_, removed| *removed > revision));
-        }
-    }
 }
 
 /// The subjects that a request would give its stream.
@@ -152,13 +144,45 @@ impl Cluster {
         id: BarrierId,
         number: u64,
     ) {
-        let leader = self.leader.as_mut().expect("it has found the predecessor");
-        let record = leader.draft.directory.record(number).expect("it was just found").clone();
-        if record.assignment().is_some() {
-            // The stream applies the assignment that it is asked with, so that has to be committed.
-            return leader.split(context, &self.peers).1.ask(number, Purpose::Predecessor(id));
-        }
+        let draft = &self.leader.as_ref().expect("it has found the predecessor").draft;
+        let record = draft.directory.record(number).expect("it was just found").clone();
         let request = PendingRequest { number, record, purpose: Purpose::Predecessor(id) };
-        self.pending_requests.begin(context, &self.peers, &leader.draft, request);
+        self.pending_requests.begin(context, &self.peers, draft, request);
+    }
+
+    /// Asks for the updates whose answers this meta leader has missed. Returns when it looks again.
+    pub(super) fn confirm_updates(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
+        let Leader { draft, confirmations_due, .. } = self.leader.as_mut()?;
+        let mut narrowed = draft.directory.all_narrowed().peekable();
+        narrowed.peek()?;
+        if confirmations_due.is_none_or(|due| due <= context.now.tick()) {
+            *confirmations_due = Some(context.now.tick() + CONFIRM_NS);
+            // A stream applies the assignment that it is asked with, so that is the committed one.
+            for record in narrowed.filter_map(|number| self.directory.record(number)) {
+                if let Some(stream) = record.assignment().filter(|it| !it.former_subjects.is_empty())
+                    && self.peers.leaders(stream).next().is_some()
+                    && !self.pending_requests.asks_for(stream)
+                {
+                    let (number, record) = (stream.number, record.clone());
+                    let request = PendingRequest { number, record, purpose: Purpose::Confirm };
+                    self.pending_requests.begin(context, &self.peers, draft, request);
+                }
+            }
+        }
+        *confirmations_due
+    }
+
+    /// The leader of a stream has answered a question.
+    pub(super) fn free_subjects(&mut self, context: &mut MetaContext<'_>, ticket: u64) {
+        let Some((leader, (number, revision))) = self.leader.as_mut().zip(self.pending_requests.asked_revision(ticket))
+        else {
+            return;
+        };
+        let stream = leader.draft.directory.assignment(number);
+        if stream.is_some_and(|it| it.former_subjects.values().any(|removed| *removed <= revision)) {
+            let (_, mut session) = leader.split(context, &self.peers);
+            session.amend(number, |it| it.former_subjects.retain(|_, removed| *removed > revision));
+            self.pending_requests.release_successors(context, number);
+        }
     }
 }

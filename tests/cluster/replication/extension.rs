@@ -432,6 +432,24 @@ fn a_subject_stays_reserved_under_another_meta_leader_until_its_stream_is_back()
     caller.expect("STREAM.CREATE.T", &successor);
 }
 
+#[test]
+fn subjects_are_freed_though_the_answer_to_their_update_was_lost() {
+    skip_on_peer("it reserves nothing");
+    let mut cluster = start(&[1]);
+    let long = (0..1400).map(|it| format!("{it:0200}"));
+    let subjects = Vec::from_iter(long.chain(["a", "b"].map(str::to_owned)));
+    create(&mut cluster.caller(3), "S", &json!({"num_replicas": 1, "subjects": subjects}));
+    let mut caller = cluster.caller(cluster.await_meta_leader());
+    cluster.pause(3);
+    caller.send("$JS.API.STREAM.UPDATE.S", &[], r#"{"name":"S","subjects":["a","b"]}"#);
+    assert_eq!(caller.expect("STREAM.NAMES", &json!({"subject": subjects[0]}))["total"], 0);
+    let mut narrow = || caller.attempt("$JS.API.STREAM.UPDATE.S", &[], r#"{"name":"S","subjects":["a"]}"#, ELECTION);
+    assert_eq!(narrow().as_ref().map(error_of), Some(10167));
+    cluster.kill(3);
+    cluster.restart(3);
+    wait_until("it may give up more", ELECTION, || narrow().is_some_and(|it| it["config"]["subjects"] == json!(["a"])));
+}
+
 fn assert_only_used_is_set_aside(cluster: &Cluster) {
     let warnings = wait_for("the edge has caught up, and warns", ELECTION, || {
         let health = cluster[3].get("/healthz").json();
