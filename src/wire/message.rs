@@ -168,6 +168,20 @@ pub(crate) fn push_arguments(out: &mut Vec<u8>, reply: &[u8], header_text: &[u8]
     out.extend_from_slice(b"\r\n");
 }
 
+/// Writes a blank and a size behind `out`. Small messages are spared a copy of unknown length, which is a call.
+#[inline(always)]
+pub(crate) fn push_size(out: &mut Vec<u8>, size: usize) {
+    let digit = |unit: u16| b'0' + (size as u16 / unit % 10) as u8;
+    match size {
+        10..100 => out.extend_from_slice(&[b' ', digit(10), digit(1)]),
+        100..1000 => out.extend_from_slice(&[b' ', digit(100), digit(10), digit(1)]),
+        _ => {
+            out.push(b' ');
+            out.extend_from_slice(itoa::Buffer::new().format(size).as_bytes());
+        }
+    }
+}
+
 /// How the headers of the status 503 begin.
 pub(crate) const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\nNats-Subject: ";
 
@@ -189,6 +203,15 @@ pub(crate) fn push_no_responders(out: &mut Vec<u8>, subject: &[u8]) -> (usize, u
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_are_decimal() {
+        for size in (0..1100).chain([65_546, usize::MAX]) {
+            let mut out = Vec::new();
+            push_size(&mut out, size);
+            assert_eq!(out, format!(" {size}").as_bytes());
+        }
+    }
 
     #[test]
     fn no_responders_is_what_the_reference_sends() {

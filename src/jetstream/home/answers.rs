@@ -296,6 +296,10 @@ fn send(out: &mut Outbox, letter: &Letter<'_>, body: &[u8]) {
     if to.is_empty() {
         return;
     }
+    if let Letter { purpose: Purpose::Reply, header_bytes: 0, flow: 0, group: [], subject: [], reply: [], .. } = letter
+    {
+        return out.reply(letter.account, to, [body]);
+    }
     let letter = Letter { to, payload_bytes: body.len() - letter.header_bytes, ..*letter };
     out.post(&letter, |bytes| bytes.extend_from_slice(body));
 }

@@ -11,7 +11,7 @@ use crate::base::server_id::ServerId;
 use crate::shard::connection::blocks::BlockPool;
 use crate::shard::connection::client_pauses::PausedSubjects;
 use crate::wire::frames::FRAME_BYTES_MAX;
-use crate::wire::message::{Message, Tail, push_arguments};
+use crate::wire::message::{Message, Tail, push_size};
 
 /// The most that [`Surroundings::turn_bytes`](super::Surroundings::turn_bytes) is.
 pub(crate) const TURN_BYTES: usize = 1 << 20;
@@ -253,17 +253,30 @@ impl Outbox {
         self.push(letter, None, write);
     }
 
+    /// Publishes a [reply](Letter::to) without headers, whose payload is the parts one behind the other.
     #[inline]
+    pub(crate) fn reply<const N: usize>(&mut self, account: AccountNo, to: &[u8], parts: [&[u8]; N]) {
+        let payload_bytes = parts.iter().map(|part| part.len()).sum();
+        self.push(&Letter { payload_bytes, ..Letter::to(account, to) }, None, |bytes| append_parts(bytes, parts));
+    }
+
+    /// Inlined, so that a caller pays nothing for what its letters never have.
+    #[inline(always)]
     fn push(&mut self, letter: &Letter<'_>, number: Option<u64>, write: impl FnOnce(&mut Vec<u8>)) {
         let Letter { account, to, group, subject, reply, header_bytes, payload_bytes, flow, purpose } = *letter;
         let (to, subject) = if subject.is_empty() { (subject, to) } else { (to, subject) };
         let bytes = &mut self.bytes;
         append_parts(bytes, [to, group, subject]);
         let start = bytes.len();
-        let (mut header_digits, mut digits) = (itoa::Buffer::new(), itoa::Buffer::new());
-        let header_text = if header_bytes == 0 { "" } else { header_digits.format(header_bytes) };
-        let size_text = digits.format(header_bytes + payload_bytes);
-        push_arguments(bytes, reply, header_text.as_bytes(), size_text.as_bytes());
+        if !reply.is_empty() {
+            bytes.push(b' ');
+            bytes.extend_from_slice(reply);
+        }
+        if header_bytes != 0 {
+            push_size(bytes, header_bytes);
+        }
+        push_size(bytes, header_bytes + payload_bytes);
+        bytes.extend_from_slice(b"\r\n");
         let body = bytes.len();
         let body_bytes = header_bytes + payload_bytes + 2;
         let mut block = (body_bytes > INLINE_BODY_MAX).then(|| empty_block(&mut self.pool, body_bytes));
