@@ -594,7 +594,7 @@ impl Catalog {
 
     /// Whether the update with this body would give a stream interest retention.
     pub(super) fn gets_interest(&self, account: &str, name: &str, body: &[u8]) -> bool {
-        let config = document::read_only::<StreamConfig>(body, "retention");
+        let config = document::read_only::<StreamConfig>(body, &["retention"]);
         self.find(account, name).zip(config).is_some_and(|(known, config)| config.gets_interest_after(known))
     }
 

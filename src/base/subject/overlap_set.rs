@@ -28,6 +28,14 @@ struct Node {
 
 const ROOT: u64 = 0;
 
+impl<T: AsRef<[u8]>> FromIterator<T> for OverlapSet {
+    fn from_iter<I: IntoIterator<Item = T>>(patterns: I) -> Self {
+        let mut set = Self::default();
+        patterns.into_iter().for_each(|pattern| set.insert(pattern.as_ref()));
+        set
+    }
+}
+
 impl OverlapSet {
     /// Adds a pattern; the same one may come several times.
     pub(crate) fn insert(&mut self, pattern: &[u8]) {

@@ -33,10 +33,10 @@ pub(crate) fn read<T: Document>(bytes: &[u8], is_strict: bool) -> Result<T, Stri
     serde_json::from_value(value).map_err(|error| format!("json: cannot unmarshal: {error}"))
 }
 
-/// The same with one member alone, whatever is wrong with the others.
-pub(crate) fn read_only<T: Document>(bytes: &[u8], member: &str) -> Option<T> {
+/// The same with some members alone, whatever is wrong with the others.
+pub(crate) fn read_only<T: Document>(bytes: &[u8], members: &[&str]) -> Option<T> {
     let Value::Object(mut object) = parse_body(bytes).ok()? else { return None };
-    object.retain(|name, _| name.eq_ignore_ascii_case(member));
+    object.retain(|name, _| members.iter().any(|member| name.eq_ignore_ascii_case(member)));
     serde_json::from_value(tidy::<T>(object.into(), false).ok()?).ok()
 }
 
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn one_member_is_read_whatever_the_others_are() {
-        let outer: Outer = read_only(br#"{"NAME": "a", "inner": 1}"#, "name").unwrap();
+        let outer: Outer = read_only(br#"{"NAME": "a", "inner": 1}"#, &["name"]).unwrap();
         assert_eq!(outer.name.as_deref(), Some("a"));
     }
 

@@ -4,7 +4,7 @@
 //! however many streams there are.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,7 @@ use super::succession::Phase;
 use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
+use crate::base::subject::OverlapSet;
 use crate::storage::shared::meta;
 
 /// Tombstones that wait for servers which are offline.
@@ -167,8 +168,8 @@ pub(super) struct Directory {
     tombstones: BTreeSet<u64>,
     /// The same by account and time.
     deletions: BTreeSet<((String, Time), u64)>,
-    /// The streams that have former subjects, by account.
-    narrowed: BTreeSet<(String, u64)>,
+    /// The streams that have former subjects, by account. Those are indexed when they are first asked for.
+    narrowed: BTreeMap<(String, u64), Arc<OnceLock<OverlapSet>>>,
     loads: HashMap<ServerId, Load>,
     /// How many streams with several replicas each account has, if any.
     replicating: HashMap<String, i64>,
@@ -217,7 +218,7 @@ impl Directory {
     fn count(&mut self, assignment: &Assignment, sign: i64) {
         if !assignment.former_subjects.is_empty() {
             let key = (assignment.account.clone(), assignment.number);
-            _ = if sign > 0 { self.narrowed.insert(key) } else { self.narrowed.remove(&key) };
+            _ = if sign > 0 { self.narrowed.insert(key, Arc::default()) } else { self.narrowed.remove(&key) };
         }
         if assignment.servers.len() > 1 {
             let count = self.replicating.entry(assignment.account.clone()).or_default();
@@ -255,15 +256,18 @@ impl Directory {
         self.deletions.range(from..to).rev().map(|(_, number)| (*number, &*self.streams[number]))
     }
 
-    /// The streams of an account that have former subjects.
-    pub(super) fn narrowed(&self, account: &str) -> impl Iterator<Item = &Assignment> {
+    /// The streams of an account that have former subjects, with those.
+    pub(super) fn narrowed(&self, account: &str) -> impl Iterator<Item = (&Assignment, &OverlapSet)> {
         let streams = self.narrowed.range((account.to_owned(), 0)..=(account.to_owned(), u64::MAX));
-        streams.filter_map(|(_, number)| self.assignment(*number))
+        streams.filter_map(|((_, number), former)| {
+            let stream = self.assignment(*number)?;
+            Some((stream, former.get_or_init(|| stream.former_subjects.keys().collect())))
+        })
     }
 
     /// The numbers of those of all accounts.
     pub(super) fn all_narrowed(&self) -> impl Iterator<Item = u64> {
-        self.narrowed.iter().map(|(_, number)| *number)
+        self.narrowed.keys().map(|(_, number)| *number)
     }
 
     pub(super) fn record(&self, number: u64) -> Option<&Arc<StreamRecord>> {

@@ -16,6 +16,7 @@ use crate::base::clock::{Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::base::subject::OverlapSet;
 use crate::base::work;
+use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::document;
 use crate::jetstream::api::limits::COMPARISONS_MAX;
 use crate::jetstream::api::requests::RestoreRequest;
@@ -31,7 +32,7 @@ const SKEW_NS: i64 = 500_000_000;
 const LATE_NS: i64 = DELETE_NS - SKEW_NS;
 /// How often the meta leader looks for streams to ask, while any has former subjects.
 const CONFIRM_NS: i64 = 500_000_000;
-/// Longer subjects are compared by so many tokens.
+/// Longer subjects are compared with those of deleted streams by so many tokens.
 const TOKENS_MAX: usize = 16;
 /// A stream with so many bytes of former subjects gives up no more.
 const FORMER_BYTES_MAX: usize = 256 << 10;
@@ -53,22 +54,20 @@ pub(super) fn may_reserve_more(stream: &Assignment) -> bool {
 }
 
 /// The subjects that a request would give its stream.
-fn wanted_subjects(name: &str, request: &Request<'_>) -> OverlapSet {
+fn wanted_subjects(name: &str, request: &Request<'_>) -> Vec<String> {
     let config = match request.call {
         Call::RestoreStream(_) => {
             document::read(request.passed.payload, false).ok().map(|it: RestoreRequest| it.config)
         }
-        _ => document::read_only(request.passed.payload, "subjects"),
+        _ => document::read_only(request.passed.payload, &["subjects", "mirror", "sources"]),
     };
-    let named = config.map(|it| it.subjects).filter(|it| !it.is_empty()).unwrap_or_else(|| vec![name.to_owned()]);
-    let mut subjects = OverlapSet::default();
-    for subject in &named {
-        match subject.match_indices('.').nth(TOKENS_MAX - 1) {
-            Some((end, _)) => subjects.insert(format!("{}.>", &subject[..end]).as_bytes()),
-            None => subjects.insert(subject.as_bytes()),
-        }
-    }
-    subjects
+    let is_explicit = |it: &StreamConfig| !it.subjects.is_empty() || it.origins().next().is_some();
+    config.filter(is_explicit).map_or_else(|| vec![name.to_owned()], |it| it.subjects)
+}
+
+fn shortened(subject: &str) -> String {
+    let end = subject.match_indices('.').nth(TOKENS_MAX - 1);
+    end.map_or_else(|| subject.to_owned(), |(end, _)| format!("{}.>", &subject[..end]))
 }
 
 /// The servers that a deletion waits for. One that its tombstone does not call absent counts on the whole wait, even if its link is lost.
@@ -104,7 +103,8 @@ impl Cluster {
             return None;
         };
         let draft = &self.leader.as_ref()?.draft;
-        let (asked, mut steps) = (LazyCell::new(|| wanted_subjects(wanted, request)), work::STEP as usize);
+        let (subjects, mut steps) = (LazyCell::new(|| wanted_subjects(wanted, request)), work::STEP as usize);
+        let asked = LazyCell::new(|| OverlapSet::from_iter(subjects.iter().map(|it| shortened(it))));
         // Too many subjects count as overlapping, and so do those that another meta leader has deleted.
         let mut overlap = |subjects: &Vec<String>| {
             steps = steps.saturating_sub(subjects.len().max(1));
@@ -123,16 +123,16 @@ impl Cluster {
         });
         // These do not expire, so they are compared as far as the catalog compares.
         let mut more_steps = COMPARISONS_MAX;
-        let is_wanted = |stream: &&Assignment| {
+        let is_wanted = |(stream, former): &(&Assignment, &OverlapSet)| {
+            more_steps = more_steps.saturating_sub(subjects.len().max(1));
             stream.config.name != wanted
-                && stream
-                    .former_subjects
-                    .keys()
-                    .any(|it| asked.overlaps_within(it.as_bytes(), &mut more_steps) != Some(false))
+                && subjects
+                    .iter()
+                    .any(|it| more_steps == 0 || former.overlaps_within(it.as_bytes(), &mut more_steps) != Some(false))
         };
         let found = tombstone
             .map(|(number, _)| number)
-            .or_else(|| Some(draft.directory.narrowed(account).find(is_wanted)?.number));
+            .or_else(|| Some(draft.directory.narrowed(account).find(is_wanted)?.0.number));
         work::count_undivided((work::STEP as usize - steps) + (COMPARISONS_MAX - more_steps));
         found
     }

@@ -425,6 +425,7 @@ fn a_subject_stays_reserved_under_another_meta_leader_until_its_stream_is_back()
     cluster.restart(leader);
     let mut caller = cluster.caller(cluster.await_meta_leader());
     create(&mut caller, "UNRELATED", &json!({"num_replicas": 1}));
+    caller.expect("STREAM.CREATE.b", &json!({"name": "b", "mirror": {"name": "UNRELATED"}}));
     let successor = json!({"name": "T", "subjects": ["b"]});
     let early = caller.attempt("$JS.API.STREAM.CREATE.T", &[], &successor.to_string(), ELECTION);
     assert_eq!(error_of(&early.expect("it is refused")), 10008);
