@@ -38,7 +38,7 @@ const PIECE_IDS: usize = 1 << 16;
 
 #[derive(Clone, Copy)]
 struct IdEntry {
-    /// The id. In `u32`s, because that makes the entry 20 bytes instead of 32.
+    /// The id, [scrambled](scramble). In `u32`s, because that makes the entry 20 bytes instead of 32.
     id: [u32; 4],
     /// Its sequence number less [`Dedup::base`]; zero in a free place.
     offset: u32,
@@ -115,14 +115,14 @@ impl Dedup {
     /// The message that came with this id, if it is remembered.
     pub(super) fn find(&self, id: u128) -> Option<u64> {
         let oldest = self.buckets.front()?.first_seq;
-        let hash = hash(id, self.keys);
-        let part = self.parts.get(part_of(hash, self.parts.len()))?;
-        let offset = part.find(id, hash, self.keys)?;
+        let id = scramble(id, self.keys);
+        let offset = self.parts.get(part_of(id, self.parts.len()))?.find(id)?;
         let seq = self.base + u64::from(offset);
         (seq >= oldest).then_some(seq)
     }
 
     /// The same, unless [`Dedup::expire`] would forget it now.
+    #[inline]
     pub(super) fn find_within(&self, id: u128, now: &Clock, window: i64) -> Option<u64> {
         let seq = self.find(id)?;
         (seq >= self.oldest_within(now, window)?).then_some(seq)
@@ -199,10 +199,9 @@ impl Dedup {
             self.spread();
         }
         let oldest = self.oldest_offset();
-        let hash = hash(id, self.keys);
-        let part = part_of(hash, self.parts.len());
-        let offset = (seq - self.base) as u32;
-        self.parts[part].insert(IdEntry { id: split(id), offset }, hash, self.keys, oldest);
+        let entry = IdEntry { id: scramble(id, self.keys), offset: (seq - self.base) as u32 };
+        let part = part_of(entry.id, self.parts.len());
+        self.parts[part].insert(entry, oldest);
     }
 
     /// Makes room for a number that is too far from the others. The buckets of replicas may differ, so the one that reaches
@@ -215,7 +214,7 @@ impl Dedup {
         self.buckets[0].first_seq = self.oldest().max(floor);
         let (base, oldest) = (self.oldest().min(seq) - 1, self.oldest_offset());
         for part in &mut self.parts {
-            part.grow(self.keys, oldest, 0);
+            part.grow(oldest, 0);
             for entry in part.entries.iter_mut().filter(|entry| entry.offset != 0) {
                 entry.offset = (self.base + u64::from(entry.offset) - base) as u32;
             }
@@ -227,8 +226,7 @@ impl Dedup {
         let (old, oldest) = (std::mem::take(&mut self.parts), self.oldest_offset());
         self.parts.resize_with(PARTS, IdArray::default);
         for entry in old.iter().flat_map(|part| part.since(oldest)) {
-            let hash = hash_of(entry, self.keys);
-            self.parts[part_of(hash, PARTS)].insert(*entry, hash, self.keys, oldest);
+            self.parts[part_of(entry.id, PARTS)].insert(*entry, oldest);
         }
     }
 
@@ -298,7 +296,8 @@ impl Dedup {
         let live = || self.parts.iter().flat_map(|part| part.since(oldest));
         put(out, live().count() as u64);
         out.reserve(self.encoded_bytes());
-        live().for_each(|entry| encode_id(join(entry.id), self.base + u64::from(entry.offset), 0, out));
+        live()
+            .for_each(|entry| encode_id(unscramble(entry.id, self.keys), self.base + u64::from(entry.offset), 0, out));
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, Flaw> {
@@ -331,7 +330,7 @@ impl Dedup {
         for entry in part.since(self.oldest_offset()) {
             let seq = self.base + u64::from(entry.offset);
             if walk.seqs.contains(&seq) {
-                each(join(entry.id), seq);
+                each(unscramble(entry.id, self.keys), seq);
             }
         }
         Some(size_of_val(&part.entries[..]))
@@ -379,10 +378,14 @@ impl Capture {
 }
 
 /// Appends an id, and the number of its message as a varint of at least so many bytes.
-pub(super) fn encode_id(id: u128, seq: u64, seq_bytes: usize, out: &mut Vec<u8>) {
+#[inline]
+pub(super) fn encode_id(id: u128, mut seq: u64, seq_bytes: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&id.to_le_bytes());
-    let last = seq_bytes.max(encoded_bytes(seq)) - 1;
-    out.extend((0..=last).map(|at| (seq >> (7 * at)) as u8 & 0x7f | u8::from(at < last) << 7));
+    for _ in 1..seq_bytes.max(encoded_bytes(seq)) {
+        out.push(seq as u8 | 0x80);
+        seq >>= 7;
+    }
+    out.push(seq as u8);
 }
 
 pub(super) fn decode_id(reader: &mut Reader<'_>) -> Result<(u128, u64), Flaw> {
@@ -407,61 +410,53 @@ impl IdArray {
         self.entries.iter().filter(move |entry| u64::from(entry.offset) >= oldest)
     }
 
-    fn find(&self, id: u128, hash: u64, keys: [u64; 2]) -> Option<u32> {
-        let id = split(id);
-        for entry in self.entries.get(home(hash, self.homes)..)? {
-            if entry.offset == 0 {
-                return None;
-            }
+    /// The place of an id, or else where it belongs.
+    #[inline]
+    fn search(&self, id: [u32; 4]) -> Result<usize, usize> {
+        let mut at = home(id, self.homes);
+        while let Some(entry) = self.entries.get(at).filter(|it| it.offset != 0 && hash_of(it.id) <= hash_of(id)) {
             if entry.id == id {
-                return Some(entry.offset);
-            }
-            if hash_of(entry, keys) > hash {
-                return None;
-            }
-        }
-        None
-    }
-
-    /// Stores an entry, or makes a later message the one of its id. Entries below `oldest` may be dropped.
-    fn insert(&mut self, new: IdEntry, hash: u64, keys: [u64; 2], oldest: u64) {
-        if (self.used + 1) * 6 > self.homes * 5 {
-            self.grow(keys, oldest, 0);
-        }
-        while !self.try_insert(new, hash, keys) {
-            // Too many at the end, by chance: other homes are another chance.
-            self.grow(keys, oldest, self.homes + self.homes / 32 + 1);
-        }
-    }
-
-    fn try_insert(&mut self, new: IdEntry, hash: u64, keys: [u64; 2]) -> bool {
-        let mut at = home(hash, self.homes);
-        while let Some(entry) = self.entries.get_mut(at) {
-            if entry.offset == 0 {
-                *entry = new;
-                self.used += 1;
-                return true;
-            }
-            if entry.id == new.id {
-                entry.offset = new.offset;
-                return true;
-            }
-            if hash_of(entry, keys) > hash {
-                break;
+                return Ok(at);
             }
             at += 1;
         }
-        let Some(gap) = self.entries[at.min(self.entries.len())..].iter().position(|entry| entry.offset == 0) else {
-            return false;
+        Err(at)
+    }
+
+    fn find(&self, id: [u32; 4]) -> Option<u32> {
+        self.search(id).ok().map(|at| self.entries[at].offset)
+    }
+
+    /// Stores an entry, or makes a later message the one of its id. Entries below `oldest` may be dropped.
+    fn insert(&mut self, new: IdEntry, oldest: u64) {
+        if (self.used + 1) * 6 > self.homes * 5 {
+            self.grow(oldest, 0);
+        }
+        while !self.try_insert(new) {
+            // Too many at the end, by chance: other homes are another chance.
+            self.grow(oldest, self.homes + self.homes / 32 + 1);
+        }
+    }
+
+    fn try_insert(&mut self, new: IdEntry) -> bool {
+        let at = match self.search(new.id) {
+            Ok(known) => {
+                self.entries[known].offset = new.offset;
+                return true;
+            }
+            Err(at) => at,
         };
-        self.entries.copy_within(at..at + gap, at + 1);
+        let Some(gap) = self.entries[at..].iter().position(|entry| entry.offset == 0) else { return false };
+        if gap > 0 {
+            self.entries.copy_within(at..at + gap, at + 1);
+        }
         self.entries[at] = new;
         self.used += 1;
         true
     }
 
     /// Drops what is forgotten and makes room: at most two thirds of the homes are used afterwards.
-    fn grow(&mut self, keys: [u64; 2], oldest: u64, homes_min: usize) {
+    fn grow(&mut self, oldest: u64, homes_min: usize) {
         let live = || self.since(oldest);
         let used = live().count();
         let mut homes = ((used + 1) * 3 / 2 + 4).max(homes_min);
@@ -469,7 +464,7 @@ impl IdArray {
             let mut entries = vec![FREE; homes + 4 + homes / 32];
             let mut next = 0;
             let all_fit = live().all(|entry| {
-                let place = next.max(home(hash_of(entry, keys), homes));
+                let place = next.max(home(entry.id, homes));
                 next = place + 1;
                 entries.get_mut(place).map(|free| *free = *entry).is_some()
             });
@@ -482,34 +477,37 @@ impl IdArray {
     }
 }
 
-fn hash_of(entry: &IdEntry, keys: [u64; 2]) -> u64 {
-    hash(join(entry.id), keys)
+/// Ids may be chosen by a client, so their places depend on keys that it does not know. After two rounds of a Feistel network
+/// the low half is the hash, which searches and growth then need not compute for each entry.
+fn scramble(id: u128, keys: [u64; 2]) -> [u32; 4] {
+    let high = (id >> 64) as u64 ^ mix(id as u64 ^ keys[0]);
+    let low = id as u64 ^ mix(high ^ keys[1]);
+    [low as u32, (low >> 32) as u32, high as u32, (high >> 32) as u32]
 }
 
-/// Ids may be chosen by a client: where they go depends on keys that it does not know.
-fn hash(id: u128, keys: [u64; 2]) -> u64 {
-    let product = u128::from(id as u64 ^ keys[0]) * u128::from((id >> 64) as u64 ^ keys[1]);
-    let folded = product as u64 ^ (product >> 64) as u64;
-    let again = u128::from(folded ^ keys[1]) * 0x9E37_79B9_7F4A_7C15;
-    again as u64 ^ (again >> 64) as u64
+fn unscramble(id: [u32; 4], keys: [u64; 2]) -> u128 {
+    let high = u64::from(id[2]) | u64::from(id[3]) << 32;
+    let low = hash_of(id) ^ mix(high ^ keys[1]);
+    u128::from(high ^ mix(low ^ keys[0])) << 64 | u128::from(low)
 }
 
-/// Where an entry of that hash belongs: in the order of the hashes.
-fn home(hash: u64, homes: usize) -> usize {
-    ((u128::from(hash) * homes as u128) >> 64) as usize
+fn mix(half: u64) -> u64 {
+    let product = u128::from(half) * 0x9E37_79B9_7F4A_7C15;
+    product as u64 ^ (product >> 64) as u64
+}
+
+fn hash_of(id: [u32; 4]) -> u64 {
+    u64::from(id[0]) | u64::from(id[1]) << 32
+}
+
+/// Where an entry belongs: in the order of the hashes.
+fn home(id: [u32; 4], homes: usize) -> usize {
+    ((u128::from(hash_of(id)) * homes as u128) >> 64) as usize
 }
 
 /// Chosen by other bits than the home.
-fn part_of(hash: u64, parts: usize) -> usize {
-    hash as usize & (parts.max(1) - 1)
-}
-
-fn split(id: u128) -> [u32; 4] {
-    [id as u32, (id >> 32) as u32, (id >> 64) as u32, (id >> 96) as u32]
-}
-
-fn join(id: [u32; 4]) -> u128 {
-    id.iter().rev().fold(0, |joined, part| joined << 32 | u128::from(*part))
+fn part_of(id: [u32; 4], parts: usize) -> usize {
+    hash_of(id) as usize & (parts.max(1) - 1)
 }
 
 #[cfg(test)]
