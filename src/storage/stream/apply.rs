@@ -9,7 +9,7 @@ use super::*;
 impl Stream {
     /// # Panics
     /// If the change was not decided for this state.
-    #[inline]
+    #[inline(always)]
     pub(super) fn apply(&mut self, change: Change<&[u8]>, observer: &mut impl Observer) {
         match change {
             Change::Store(message) => self.store(&message),
@@ -80,6 +80,7 @@ impl Stream {
         self.note_last(seq, time, id);
     }
 
+    #[inline(always)]
     fn note_last(&mut self, seq: u64, time: Time, id: Option<u128>) {
         self.last_time = self.last_time.max(Some(time));
         self.last_id = id;

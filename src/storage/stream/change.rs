@@ -93,14 +93,20 @@ const SKIP: u64 = 3;
 const SKIP_WITH_ID: u64 = 4;
 const LOSE: u64 = 5;
 
+impl<T> Stored<T> {
+    #[inline]
+    pub(crate) fn with_subject<U>(&self, subject: U) -> Stored<U> {
+        let Self { seq, time, size, record, expires, id, is_unmarked, .. } = *self;
+        Stored { seq, time, subject, size, record, expires, id, is_unmarked }
+    }
+}
+
 impl<T> Change<T> {
     /// The same change, with its subject held in another way.
     #[inline]
     pub(crate) fn map<'a, U>(&'a self, convert: impl FnOnce(&'a T) -> U) -> Change<U> {
         match *self {
-            Self::Store(Stored { seq, time, ref subject, size, record, expires, id, is_unmarked }) => {
-                Change::Store(Stored { seq, time, subject: convert(subject), size, record, expires, id, is_unmarked })
-            }
+            Self::Store(ref stored) => Change::Store(stored.with_subject(convert(&stored.subject))),
             Self::Skip { seq, time, id } => Change::Skip { seq, time, id },
             Self::Remove { first, last, cause } => Change::Remove { first, last, cause },
             Self::Account { seq, size, record, ref subject, cause } => {

@@ -217,6 +217,7 @@ impl Accounting {
 
     /// The size of a message, in bytes.
     #[must_use]
+    #[inline]
     pub(crate) fn size(self, parts: &Parts) -> u32 {
         let extra = if parts.headers == 0 { 0 } else { self.headers_extra as usize };
         let field = |bytes: usize| if bytes == 0 { 0 } else { 1 + encoded_bytes(bytes as u64) + bytes };

@@ -53,6 +53,7 @@ pub struct FragmentNo {
 }
 
 /// Appends the record of `m` to `out`; returns its bytes. `before.seq` is not above that of `m`.
+#[inline(always)]
 pub(crate) fn encode(out: &mut AlignedBuf, before: Before, m: &Message<'_>, fragment: Option<FragmentNo>) -> usize {
     let subject = if before.same_subject { &[][..] } else { m.subject };
     let body = subject.len() + m.reply.len() + m.headers.len() + m.payload.len();

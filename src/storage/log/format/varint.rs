@@ -32,8 +32,8 @@ fn encode(mut value: u64, mut put: impl FnMut(u8)) {
 #[inline]
 #[must_use]
 pub(crate) const fn encoded_bytes(value: u64) -> usize {
-    // Seven bits each; zero takes one.
-    (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
+    // Seven bits each; zero takes one. For up to 64 bits, 9/64 is as good as 1/7.
+    ((value | 1).ilog2() as usize * 9 + 73) / 64
 }
 
 /// Appends `value` to `out`.

@@ -1,6 +1,5 @@
 //! Publishing: checks, duplicates and limits that refuse; then the entry with all that a message causes.
 
-use super::queue::Subject;
 use super::*;
 use crate::base::subject::{SubjectList, has_wildcard};
 use crate::storage::stream::change::Cause;
@@ -168,7 +167,7 @@ impl Decider<'_> {
         let skipped = before + 1..=seq - u64::from(!message.unwanted);
         if draft.messages == 0 {
             draft.first = skipped.end() + 1;
-        } else {
+        } else if !skipped.is_empty() {
             draft.doomed.insert_range(skipped);
         }
         (draft.last, draft.last_time) = (seq, Some(time));
@@ -190,7 +189,7 @@ impl Decider<'_> {
         }
         draft.messages += 1;
         draft.bytes += u64::from(stored.size);
-        draft.queue.push(&Change::Store(stored).map(|subject| Subject::Given(subject)));
+        draft.queue.push_message(stored);
     }
 
     #[inline]

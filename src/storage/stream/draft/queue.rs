@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use crate::base::subject::is_same;
 use crate::storage::log::{Durable, Pending};
 use crate::storage::stream::change::{self, Change, Stored};
 
@@ -104,15 +105,23 @@ impl Queue {
             {
                 return *last = *next;
             }
-            (_, Change::Store(_)) => self.stores.push_back(self.end()),
+            (_, Change::Store(_)) => unreachable!("messages are pushed as such"),
             _ => {}
         }
         let change = change.map(|subject| self.keep(*subject));
         self.changes.push_back(change);
     }
 
+    #[inline(always)]
+    pub(super) fn push_message(&mut self, message: Stored<&[u8]>) {
+        self.stores.push_back(self.end());
+        let subject = self.keep(Subject::Given(message.subject));
+        self.changes.push_back(Change::Store(message.with_subject(subject)));
+    }
+
+    #[inline(always)]
     fn keep(&mut self, subject: Subject<'_>) -> Text {
-        if self.subject(subject) != self.text(self.last_text) {
+        if !is_same(self.subject(subject), self.text(self.last_text)) {
             let start = self.texts_gone + self.texts.len();
             match subject {
                 Subject::Given(bytes) => self.texts.extend_from_slice(bytes),

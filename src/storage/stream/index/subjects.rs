@@ -209,6 +209,7 @@ impl Subjects {
     }
 
     /// Counts a message newer than all of its subject. The one that was last is known from now on too if `keep`.
+    #[inline(always)]
     pub(crate) fn push(&mut self, text: &[u8], message: Kept, keep: bool) -> SubjectId {
         let id = self.find_or_insert(text, message.seq);
         self.change(id, |slot, older, vague| {
@@ -343,6 +344,7 @@ impl Subjects {
         (mixed >> 26 & 63) as u8
     }
 
+    #[inline(always)]
     fn find_or_insert(&mut self, text: &[u8], seq: u64) -> SubjectId {
         if self.is_recent(text) {
             return self.recent.get();
@@ -412,6 +414,7 @@ impl Subjects {
         }
     }
 
+    #[inline(always)]
     fn is_recent(&self, text: &[u8]) -> bool {
         self.recent.get() != FREE && is_same(self.text(self.recent.get()), text)
     }

@@ -36,6 +36,7 @@ impl Texts {
         self.pages.len() < PAGE_BYTES || !self.free.is_empty()
     }
 
+    #[inline]
     pub(crate) fn get(&self, at: Address) -> &[u8] {
         let bytes = &self.pages[page_of(at)].bytes[place_of(at)..];
         let length = usize::from(u16::from_le_bytes([bytes[4], bytes[5]]));
