@@ -38,6 +38,7 @@
 //!    [`Draft`](crate::storage::stream::Draft) decides (limits, duplicates, the next sequence number), and the message
 //!    is appended to the log's open batch, in one entry with what it removes. The result is a
 //!    [`Pending`](crate::storage::log::Pending): a position that is not on disk yet. The answer waits under it.
+//!    Publishes that have come in a row take these steps together (`jetstream/home/publish/runs.rs`).
 //! 4. The store's turn ends with one [`Request::Commit`](crate::storage::log::Request) for all that was appended.
 //!    `io/disk/files.rs` passes it on, and the shard goes on with other turns. **This is where a publish is flushed:**
 //!    a write and an `fdatasync` linked to it in `io/poller/operations.rs`, or the same two calls in

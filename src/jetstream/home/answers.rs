@@ -9,6 +9,7 @@
 use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
+use smallvec::SmallVec;
 
 use super::{Context, Requester};
 use crate::auth::AccountNo;
@@ -23,7 +24,6 @@ use crate::storage::store::{Store, WaitingAnswers};
 /// What a home has to say.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    /// The text of each is its subject, its headers and its payload.
     waiting: WaitingAnswers<Head>,
     /// Those that wait for the proof of a replica, not for that of the log.
     replicated: WaitingAnswers<Head>,
@@ -36,11 +36,24 @@ pub(super) struct Answers {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Head {
+enum Head {
+    /// Its text is its subject, its headers and its payload.
+    Message {
+        account: AccountNo,
+        purpose: Purpose,
+        subject_bytes: u32,
+        header_bytes: u32,
+    },
+    Acks(AckRun),
+}
+
+/// The acknowledgements of messages with consecutive numbers. Its text is what each has before its number, and then the reply
+/// subjects, each behind its length.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AckRun {
     account: AccountNo,
-    purpose: Purpose,
-    subject_bytes: u32,
-    header_bytes: u32,
+    first_seq: u64,
+    prefix_bytes: u32,
 }
 
 /// What commits the creations, updates and deletions under one name.
@@ -71,13 +84,13 @@ impl Answers {
     /// The cluster has deleted the stream of a replica, so the outcome of all that waits is known.
     pub(super) fn refuse_deleted(&mut self, out: &mut Outbox, name: &str, of: StreamId) {
         self.replicated.withdraw(of, |head, text| {
-            let (to, body) = text.split_at(head.subject_bytes as usize);
-            let answer = &body[head.header_bytes as usize..];
-            if head.purpose == Purpose::Reply
-                && let Some(answer) = answers::after_deletion(answer, name)
-            {
-                post(out, head.account, to, 0, &answer);
-            }
+            head.for_each(text, |letter, body| {
+                if letter.purpose == Purpose::Reply
+                    && let Some(answer) = answers::after_deletion(&body[letter.header_bytes..], name)
+                {
+                    post(out, letter.account, letter.to, 0, &answer);
+                }
+            });
         });
     }
 
@@ -214,20 +227,49 @@ impl Answers {
         payload: &[u8],
     ) {
         let Letter { account, purpose, to, .. } = *letter;
-        let head = Head { account, purpose, subject_bytes: to.len() as u32, header_bytes: headers.len() as u32 };
+        let head =
+            Head::Message { account, purpose, subject_bytes: to.len() as u32, header_bytes: headers.len() as u32 };
+        match (self.queue_for(context, of, pending), headers) {
+            (Some((queue, pending)), _) => queue.push(of, pending, head, [to, headers, payload]),
+            (None, []) => send(context.out, letter, payload),
+            (None, _) => {
+                send(context.out, &Letter { header_bytes: headers.len(), ..*letter }, &[headers, payload].concat())
+            }
+        }
+    }
+
+    /// Acknowledges a run of publishes when `pending` is committed.
+    pub(super) fn push_acks(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        pending: Pending,
+        acks: AckRun,
+        text: &[u8],
+    ) {
+        match self.queue_for(context, of, pending) {
+            Some((queue, pending)) => queue.push(of, pending, Head::Acks(acks), [text]),
+            None => Head::Acks(acks).send(context.out, text),
+        }
+    }
+
+    /// Where an answer waits, and for what. `None` if it is to be sent now.
+    #[inline]
+    fn queue_for(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        pending: Pending,
+    ) -> Option<(&mut WaitingAnswers<Head>, Pending)> {
         if !self.replicas.is_empty() && context.is_replica(of) {
-            let confirmed = context.store.confirmation(context.now, of, pending);
-            return self.replicated.push(of, confirmed, head, [to, headers, payload]);
+            return Some((&mut self.replicated, context.store.confirmation(context.now, of, pending)));
         }
         if !context.is_flushed(pending) || self.deliveries.is_some_and(|first| context.is_flushed(first)) {
-            return self.waiting.push(of, pending, head, [to, headers, payload]);
+            return Some((&mut self.waiting, pending));
         }
         // What the last flush has set free goes first: clients count on the order.
         self.release_flushed(context);
-        match headers {
-            [] => send(context.out, letter, payload),
-            _ => send(context.out, &Letter { header_bytes: headers.len(), ..*letter }, &[headers, payload].concat()),
-        }
+        None
     }
 
     #[inline]
@@ -279,9 +321,58 @@ impl Answers {
 impl Head {
     #[inline]
     fn send(self, out: &mut Outbox, text: &[u8]) {
-        let Self { account, purpose, subject_bytes, header_bytes } = self;
-        let (to, body) = text.split_at(subject_bytes as usize);
-        send(out, &Letter { header_bytes: header_bytes as usize, purpose, ..Letter::to(account, to) }, body);
+        self.for_each(text, |letter, body| send(out, letter, body));
+    }
+
+    /// Visits its messages. Their bodies begin with the headers.
+    #[inline]
+    fn for_each(self, text: &[u8], mut visit: impl FnMut(&Letter<'_>, &[u8])) {
+        match self {
+            Self::Message { account, purpose, subject_bytes, header_bytes } => {
+                let (to, body) = text.split_at(subject_bytes as usize);
+                visit(&Letter { header_bytes: header_bytes as usize, purpose, ..Letter::to(account, to) }, body);
+            }
+            Self::Acks(acks) => acks.for_each(text, |to, ack| visit(&Letter::to(acks.account, to), ack)),
+        }
+    }
+}
+
+impl AckRun {
+    /// Replaces `text` with its own.
+    pub(super) fn write<'a>(
+        account: AccountNo,
+        first_seq: u64,
+        prefix: &[u8],
+        replies: impl Iterator<Item = &'a [u8]>,
+        text: &mut Vec<u8>,
+    ) -> Self {
+        prefix.clone_into(text);
+        for reply in replies {
+            text.extend_from_slice(&(reply.len() as u32).to_le_bytes());
+            text.extend_from_slice(reply);
+        }
+        Self { account, first_seq, prefix_bytes: prefix.len() as u32 }
+    }
+
+    /// Visits each reply subject, which may be empty, with its acknowledgement.
+    #[inline]
+    fn for_each(self, text: &[u8], mut visit: impl FnMut(&[u8], &[u8])) {
+        let (prefix, mut replies) = text.split_at(self.prefix_bytes as usize);
+        let mut ack = SmallVec::<[u8; 128]>::from_slice(prefix);
+        let mut seq = self.first_seq;
+        while let Some((length, rest)) = replies.split_first_chunk() {
+            match &mut ack[prefix.len()..] {
+                [.., last_digit @ b'0'..=b'8', _] => *last_digit += 1,
+                _ => {
+                    ack.truncate(prefix.len());
+                    ack.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
+                    ack.push(b'}');
+                }
+            }
+            let (reply, rest) = rest.split_at(u32::from_le_bytes(*length) as usize);
+            visit(reply, &ack);
+            (replies, seq) = (rest, seq + 1);
+        }
     }
 }
 

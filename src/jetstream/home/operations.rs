@@ -166,6 +166,7 @@ macro_rules! forward {
 // Operations on messages and sets. After `Ok(None)` something has to be read or committed first: try again in a later turn.
 forward! {
     fn append(now: &Clock, of: StreamId, messages: Messages<'_>, notes: Option<&Values>) -> Result<Admitted, BatchRefused>;
+    fn append_run(now: &Clock, of: StreamId, messages: &mut [Message<'_>]) -> Option<(usize, Pending)>;
     fn remove(now: &Clock, of: StreamId, seq: u64) -> Result<Pending, Refused>;
     fn erase(now: &Clock, of: StreamId, seq: u64) -> Result<Option<Pending>, Refused>;
     fn purge(now: &Clock, of: StreamId, purge: &Purge<'_>) -> Result<Option<Purged>, Refused>;

@@ -11,7 +11,6 @@ use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::log::StreamId;
-use crate::storage::stream::Inbound;
 
 /// What a stream or a consumer with this record takes in memory, about. Its configuration is kept in several forms, in which
 /// each text of a large one is an allocation.
@@ -162,20 +161,18 @@ impl Held {
 }
 
 impl Streams {
-    /// Whether server and account have room for messages. The server takes the one that exceeds its limit, and none
+    /// Whether server and account have room for messages of these sizes. The server takes the one that exceeds its limit, and none
     /// after that.
     pub(super) fn check_quota(
         &mut self,
         context: &Context<'_>,
         of: StreamId,
         quota: &Quota<'_>,
-        messages: &[Inbound<'_>],
+        sizes: impl Iterator<Item = usize>,
     ) -> Result<(), ApiError> {
         self.charge_others(context, of);
-        let bytes =
-            |message: &Inbound<'_>| (message.subject.len() + message.headers.len() + message.payload.len()) as i64;
-        let all = self[of].charge.missing(context.draft(of).bytes()) + messages.iter().map(bytes).sum::<i64>();
-        let before_last = all - messages.last().map_or(0, bytes);
+        let uncharged = self[of].charge.missing(context.draft(of).bytes());
+        let (before_last, all) = sizes.fold((uncharged, uncharged), |(_, sum), size| (sum, sum + size as i64));
         let Quota { usage, is_memory, server_bytes_max, account_bytes_max, replicas, is_of_tier } = *quota;
         if server_bytes_max.is_some_and(|max| usage.stored_by_all(is_memory) + before_last > max) {
             return Err(errors::INSUFFICIENT_RESOURCES);

@@ -307,6 +307,21 @@ impl JetStream {
         self.take(env, mail, Hop::First);
     }
 
+    /// Takes messages of one subscription.
+    pub(crate) fn messages(&mut self, env: &mut ShardEnv<'_>, tag: u64, mails: &[ServiceMessage<'_>]) {
+        if tag & (STREAMS | OF_LEADER | COPIES) == STREAMS
+            && let (place, Some(of)) = stream_of(tag)
+            && let Some(home) = self.homes.get_mut(place).filter(|home| !home.forwarding.has_handovers())
+            && mails.iter().all(|&ServiceMessage { source, subject, .. }| {
+                source.purpose_in_cluster().is_none()
+                    && !self.server.fences.may_predate(source, || home.streams.fence_of_subject(of, subject))
+            })
+        {
+            return home.publish_all(context!(self, env, env.logs[place]), of, mails);
+        }
+        mails.iter().for_each(|mail| self.message(env, mail));
+    }
+
     #[inline]
     fn take(&mut self, env: &mut ShardEnv<'_>, mail: &ServiceMessage<'_>, hop: Hop) {
         let ServiceMessage { account, tag, source, subject, reply, headers, payload, .. } = *mail;

@@ -71,6 +71,15 @@ impl Service for Persistence {
         }
     }
 
+    fn messages(&mut self, now: &Clock, mails: &[ServiceMessage<'_>], out: &mut Outbox) {
+        match (&mut self.jetstream, mails) {
+            (Some(jetstream), [first, _, ..]) if first.tag >= jetstream::TAGS && !self.stops => {
+                jetstream.messages(&mut ShardEnv { now, logs: &mut self.logs, out }, first.tag, mails);
+            }
+            _ => mails.iter().for_each(|mail| self.message(now, mail, out)),
+        }
+    }
+
     fn traced(
         &mut self,
         now: &Clock,

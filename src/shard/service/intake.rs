@@ -17,6 +17,8 @@ use crate::wire::message::{Message, Tail};
 
 /// Buffer capacity that an emptied intake keeps.
 const BYTES_KEPT: usize = 1 << 20;
+/// Most messages that a service is told at once.
+const ROW_MAX: usize = 128;
 const IN_BLOCK: usize = usize::MAX;
 
 /// What waits for the service.
@@ -158,6 +160,13 @@ impl Intake {
     }
 }
 
+impl IntakeEntry {
+    #[inline]
+    fn is_for(&self, account: AccountNo, tag: u64) -> bool {
+        matches!(self.kind, Kind::Message { account: own, tag: own_tag, .. } if (own, own_tag) == (account, tag))
+    }
+}
+
 impl Waiting {
     /// Tells a service all of it, in order.
     pub(super) fn tell(&self, service: &mut dyn Service, now: &Clock, router: &Router, out: &mut Outbox) {
@@ -168,7 +177,8 @@ impl Waiting {
             rest = after;
             part
         };
-        for &IntakeEntry { source, ref kind, bytes } in &self.entries {
+        let (mut entries, mut row) = (self.entries.iter(), Vec::with_capacity(self.entries.len().min(ROW_MAX)));
+        while let Some(&IntakeEntry { source, ref kind, bytes }) = entries.next() {
             match *kind {
                 Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes } => {
                     let [subject, shown, reply] =
@@ -193,7 +203,12 @@ impl Waiting {
                         awaited,
                         replies,
                     };
-                    service.message(now, &mail, out);
+                    row.push(mail);
+                    if row.len() == ROW_MAX || !entries.as_slice().first().is_some_and(|next| next.is_for(account, tag))
+                    {
+                        service.messages(now, &row, out);
+                        row.clear();
+                    }
                 }
                 Kind::Relay { from } => service.relayed(now, from, source, part(bytes), out),
                 Kind::Note(Note::Stall { flow }) => service.stalled(now, flow),

@@ -297,6 +297,11 @@ pub trait Service {
     /// Takes a message.
     fn message(&mut self, now: &Clock, mail: &ServiceMessage<'_>, out: &mut Outbox);
 
+    /// Takes messages that have come in a row, with one account and tag.
+    fn messages(&mut self, now: &Clock, mails: &[ServiceMessage<'_>], out: &mut Outbox) {
+        mails.iter().for_each(|mail| self.message(now, mail, out));
+    }
+
     /// Takes a traced message, or leaves everything as it is if the message `is_only` traced. `None` unless it is for a
     /// stream.
     fn traced(

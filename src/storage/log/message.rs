@@ -22,3 +22,11 @@ pub struct Message<'a> {
     /// Hash of the id by which duplicates are recognised.
     pub(crate) id: Option<u128>,
 }
+
+impl Message<'_> {
+    /// Bytes of its subject, reply subject, headers and payload.
+    #[inline]
+    pub(crate) fn body_bytes(&self) -> usize {
+        self.subject.len() + self.reply.len() + self.headers.len() + self.payload.len()
+    }
+}

@@ -3,16 +3,20 @@
 
 use super::commits::Writer;
 use super::key_values::Values;
-use super::recording::Destination;
+use super::recording::{Destination, StreamRecorder};
 use super::streams::Streams;
 use super::{NO_STREAM, NotFound, Store, StreamSlot, encode_meta};
 use crate::base::clock::Clock;
 use crate::base::work::WorkMeter;
 use crate::storage::consumer::Ended;
-use crate::storage::log::{Durable, Kind, Log, Pending, StreamId, Urgency};
+use crate::storage::log::{Durable, Kind, Log, Message, Pending, StreamId, Urgency};
 use crate::storage::stream::{
     self, Admitted, BatchRefused, Full, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
 };
+
+/// Most messages of a run, and most of their [bytes](Message::body_bytes): a batch of the log has that to spare when it is full.
+pub(crate) const RUN_MESSAGES_MAX: usize = 128;
+pub(crate) const RUN_BODY_BYTES_MAX: usize = 32 << 10;
 
 const FULL: Refused = Refused { why: RefusalReason::Full, after: Pending::NONE };
 
@@ -142,6 +146,24 @@ impl Store {
             }
         }
         outcome
+    }
+
+    /// Stores the first messages of a run: see [`Decider::admit_run`](stream::Decider::admit_run).
+    pub(crate) fn append_run(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        messages: &mut [Message<'_>],
+    ) -> Option<(usize, Pending)> {
+        let bytes = messages.iter().map(Message::body_bytes).sum::<usize>();
+        assert!(messages.len() <= RUN_MESSAGES_MAX && bytes <= RUN_BODY_BYTES_MAX, "a run of {bytes} bytes");
+        let (stream, draft, recorder) = self.writer().decide(now, of)?;
+        let (count, after) =
+            draft.on(stream).admit_run(now, messages, &mut StreamRecorder { is_run: true, ..recorder })?;
+        let is_counted_now = draft.pending().is_none() && self.consumer_count(of) > 0;
+        let stored = if is_counted_now { messages[..count].iter().map(Inbound::plain).collect() } else { Vec::new() };
+        self.writer().decided(of, &stored);
+        Some((count, after))
     }
 
     /// Removes one message.

@@ -113,7 +113,7 @@ impl<'a> Writer<'a> {
             (_, Access::ReadWrite) => Destination::Log(log),
             (_, Access::Read | Access::None) => Destination::Nowhere,
         };
-        Some((stream, draft, StreamRecorder { destination, now, of, values: None, marked, scratch }))
+        Some((stream, draft, StreamRecorder { destination, now, of, values: None, is_run: false, marked, scratch }))
     }
 
     /// Sees to the commit of what was decided, and lets the stream settle. `stored` are the messages among it.

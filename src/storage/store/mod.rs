@@ -83,6 +83,7 @@ use std::sync::Arc;
 
 pub(crate) use answers::WaitingAnswers;
 pub use changing::Messages;
+pub(crate) use changing::{RUN_BODY_BYTES_MAX, RUN_MESSAGES_MAX};
 #[cfg(test)]
 pub(crate) use delivery::consumers_served;
 pub(crate) use key_values::Set;

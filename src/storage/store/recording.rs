@@ -19,6 +19,8 @@ pub(super) struct StreamRecorder<'a> {
     pub(super) of: StreamId,
     /// Values of a protocol that belong to the next entry.
     pub(super) values: Option<Control<'a>>,
+    /// The messages of the next entry are a [run](super::Store::append_run), and need no transaction.
+    pub(super) is_run: bool,
     pub(super) marked: &'a mut Vec<(StreamId, Marked)>,
     pub(super) scratch: &'a mut Vec<u8>,
 }
@@ -90,10 +92,11 @@ impl Recorder for StreamRecorder<'_> {
             }
             Destination::Nowhere => return Pending::NONE,
         };
+        let append = if self.is_run { Log::short_entry } else { Log::entry };
         // The usual publish causes nothing else.
         if changes.count() == messages.len() && self.values.is_none() {
             let entry = log::Entry { stream: self.of, first_live, messages, controls: &[], urgency };
-            return log.entry(self.now, &entry, record_bytes);
+            return append(log, self.now, &entry, record_bytes);
         }
         self.scratch.clear();
         changes.encode(self.scratch);
@@ -105,7 +108,7 @@ impl Recorder for StreamRecorder<'_> {
             return Pending::NONE;
         }
         let entry = log::Entry { stream: self.of, first_live, messages, controls: &controls, urgency };
-        log.entry(self.now, &entry, record_bytes)
+        append(log, self.now, &entry, record_bytes)
     }
 
     fn marked(&mut self, marked: Marked) {

@@ -128,6 +128,15 @@ impl Dedup {
         (seq >= self.oldest_within(now, window)?).then_some(seq)
     }
 
+    /// Brings the places of ids into the processor's cache. Nothing depends on these loads, so their misses overlap.
+    pub(super) fn prefetch(&self, ids: impl Iterator<Item = u128>) {
+        let at_home = ids.map(|id| scramble(id, self.keys)).filter_map(|id| {
+            let part = self.parts.get(part_of(id, self.parts.len()))?;
+            part.entries.get(home(id, part.homes))
+        });
+        std::hint::black_box(at_home.fold(0, |all, entry| all | entry.offset));
+    }
+
     /// The ids of messages before this one have left the window.
     pub(super) fn oldest_within(&self, now: &Clock, window: i64) -> Option<u64> {
         let oldest = self.buckets.iter().find(|bucket| now.tick_of(bucket.last) + window > now.tick())?;

@@ -11,7 +11,7 @@
 //! The [`Stream`] is the committed state. Readers, consumers, cleaning and checkpoints see only that, so none of them
 //! meets half a change, and nothing is ever undone.
 //!
-//! **Order of calls.** Publishing: [`Decider::admit`] as often as there are messages, and once per turn
+//! **Order of calls.** Publishing: [`Decider::admit`] for a message or [`Decider::admit_run`] for several, and once per turn
 //! [`Draft::settle`]. When a batch is flushed: [`Draft::commit`], then [`Stream::placed`] for each of its runs of
 //! messages in order (runs of a transaction when all of it is flushed). Opening: [`Stream::new`], or
 //! [`Stream::restore`] from a snapshot; then batch by batch [`Stream::replay_changes`] for each such record, and

@@ -39,6 +39,13 @@ pub struct Inbound<'a> {
 }
 
 impl<'a> Inbound<'a> {
+    /// A message that expects and replaces nothing, and gets the next number.
+    #[inline(always)]
+    pub(crate) fn plain(message: &Message<'a>) -> Self {
+        let Message { subject, reply, headers, payload, expires, id, .. } = *message;
+        Self { subject, reply, headers, payload, expires, id, ..Self::default() }
+    }
+
     /// The message as the log takes it.
     #[inline]
     pub(super) fn record(&self, seq: u64, time: Time) -> Message<'a> {

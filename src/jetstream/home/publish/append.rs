@@ -2,7 +2,8 @@
 //!
 //! Publishes, batches, schedules that fire, copies and restores differ in how they make their messages. All of them end
 //! in [`Writer::append`], which checks the limits and stores the messages in one entry with the notes that they change.
-//! Nothing else happens unless that entry is made.
+//! Nothing else happens unless that entry is made. [`Writer::append_run`] is the same for [publishes](super::runs) that cause
+//! nothing else and are near no limit.
 
 use std::collections::HashMap;
 
@@ -15,9 +16,9 @@ use crate::base::clock::Time;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::home::Context;
 use crate::jetstream::home::positions::Position;
-use crate::storage::log::{Pending, StreamId};
+use crate::storage::log::{Message, Pending, StreamId};
 use crate::storage::store::Messages;
-use crate::storage::stream::{Admitted, BatchRefused, Inbound, Numbering, RefusalReason, Refused, Stamp};
+use crate::storage::stream::{Admitted, BatchRefused, Inbound, Numbering, Parts, RefusalReason, Refused, Stamp};
 use crate::wire::headers::header_value;
 
 /// Where messages come from.
@@ -78,7 +79,8 @@ impl Writer<'_> {
         if !matches!(origin, Origin::Gap)
             && let Some(quota) = entry.charge.quota(context.server).map_err(Rejection::Quota)?
         {
-            self.streams.check_quota(context, of, &quota, all).map_err(Rejection::Quota)?;
+            let sizes = all.iter().map(|it| it.subject.len() + it.headers.len() + it.payload.len());
+            self.streams.check_quota(context, of, &quota, sizes).map_err(Rejection::Quota)?;
             entry = self.streams.get_mut(of).expect("checking deletes nothing");
         }
         let republishes = entry.republisher.is_some() && !matches!(origin, Origin::Archive | Origin::Gap);
@@ -132,6 +134,34 @@ impl Writer<'_> {
             }
         }
         Ok(admitted)
+    }
+
+    /// Stores the first messages of a run, and numbers them. Returns how many, and what commits them.
+    pub(super) fn append_run(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        messages: &mut [Message<'_>],
+    ) -> Option<(usize, Pending)> {
+        let charge = &self.streams[of].charge;
+        if charge.is_memory() && !context.server.budget.has_room_for_streams()
+            || !charge.has_room_to_grow(context.server)
+        {
+            return None;
+        }
+        if let Some(quota) = charge.quota(context.server).ok()? {
+            // Each has to fit beside what the stream counts for those before it.
+            let accounting = context.draft(of).config().accounting;
+            let sizes = messages.iter().map(|message| accounting.size(&Parts::of(message)) as usize);
+            self.streams.check_quota(context, of, &quota, sizes).ok()?;
+        }
+        let (count, after) = context.store.append_run(context.now, of, messages)?;
+        let entry = &mut self.streams[of];
+        entry.note_last_id(header_value(messages[count - 1].headers, "Nats-Msg-Id"));
+        if entry.charge.outdate() {
+            self.streams.queue_charge(of);
+        }
+        Some((count, after))
     }
 
     /// Uses up the numbers up to `last`, if the stream has not given them yet. Returns what commits that.

@@ -8,6 +8,7 @@ pub(super) mod counters;
 mod decimal;
 pub(super) mod fast;
 pub(super) mod republish;
+mod runs;
 pub(super) mod schedules;
 pub(super) mod throttle;
 

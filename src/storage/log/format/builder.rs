@@ -16,6 +16,7 @@ use super::fragment::Fragment;
 use super::record::{Before, FragmentNo, RECORD_HEAD_BYTES_MAX, encode};
 use super::run::{ENTRY_BYTES, Kind, PlacedRun, RunEntry, Transaction, TransactionPart};
 use super::varint::{self, VARINT_BYTES_MAX};
+use crate::base::subject::is_same;
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::ids::{BLOCK_BYTES, Position, SegmentNo, StreamId, Time};
 use crate::storage::log::message::Message;
@@ -107,6 +108,42 @@ impl BatchBuilder {
     /// If it is larger than a record may be: then it must come as fragments.
     pub(crate) fn message(&mut self, stream: StreamId, first_live: u64, m: &Message<'_>) -> u32 {
         self.append(Class::messages(stream), None, first_live, m, None)
+    }
+
+    /// The same for messages with rising numbers. Their run is looked for and updated once.
+    #[inline]
+    pub(crate) fn messages(
+        &mut self,
+        stream: StreamId,
+        first_live: u64,
+        messages: &[Message<'_>],
+        mut record_bytes: impl FnMut(u32),
+    ) {
+        let mut rest = messages.iter();
+        while let Some(mut last) = rest.next() {
+            record_bytes(self.message(stream, first_live, last));
+            let (index, start, left) = (self.current.expect("a run has grown"), self.arena.len(), rest.len());
+            let run = &mut self.runs[index];
+            let end = start + RUN_BYTES.saturating_sub(run.bytes);
+            while self.arena.len() < end
+                && let Some(m) = rest.next()
+            {
+                assert!(m.seq > last.seq, "numbers rise within a run");
+                let before = Before { seq: last.seq, time: last.time, same_subject: is_same(last.subject, m.subject) };
+                record_bytes(encode(&mut self.arena, before, m, None) as u32);
+                if !before.same_subject {
+                    let behind = self.arena.len() - m.reply.len() - m.headers.len() - m.payload.len();
+                    run.subject = ((behind - m.subject.len()) as u32, behind as u32);
+                }
+                last = m;
+            }
+            if rest.len() < left {
+                (run.last_seq, run.last_time) = (last.seq, last.time);
+                // `grown` counts one record.
+                run.count += (left - rest.len() - 1) as u32;
+                self.grown(index, start);
+            }
+        }
     }
 
     /// Appends a message of an atomic group; the last of the group says that it `commits` it.

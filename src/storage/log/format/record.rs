@@ -92,8 +92,10 @@ pub(crate) fn encode(out: &mut AlignedBuf, before: Before, m: &Message<'_>, frag
     if !before.same_subject {
         at = copy(room, at, subject);
     }
-    if flags & (REPLY | HEADERS) != 0 {
+    if flags & REPLY != 0 {
         at = copy(room, at, m.reply);
+    }
+    if flags & HEADERS != 0 {
         at = copy(room, at, m.headers);
     }
     at = copy(room, at, m.payload);

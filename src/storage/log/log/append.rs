@@ -54,21 +54,27 @@ impl Log {
     /// When there is no space for them.
     #[inline]
     pub(crate) fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Full> {
-        self.reserve_bytes(messages.iter().map(body_bytes).sum())
+        self.reserve_bytes(messages.iter().map(Message::body_bytes).sum())
     }
 
     /// Appends records that count together or not at all, also after a crash: they lie in one batch, or are one
     /// transaction. Messages have been [reserved](Log::reserve) for; `record_bytes` gets one number for each.
     #[inline]
     pub(crate) fn entry(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
-        let Entry { stream, first_live, messages, controls, urgency } = *entry;
-        let is_small = controls.iter().map(|control| control.content.len()).sum::<usize>() <= RUN_BYTES;
-        if !is_small || messages.len() > 1 || messages.iter().any(needs_fragments) {
+        if entry.messages.len() > 1 || entry.messages.iter().any(needs_fragments) {
             return self.transaction(now, entry, record_bytes).1;
         }
-        if let [message] = messages {
-            record_bytes.push(self.batches.open().message(stream, first_live, message));
+        self.short_entry(now, entry, record_bytes)
+    }
+
+    /// The same for messages that together are no larger than a record may be, and of which damage may take single ones.
+    #[inline]
+    pub(crate) fn short_entry(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
+        let Entry { stream, first_live, messages, controls, urgency } = *entry;
+        if controls.iter().map(|control| control.content.len()).sum::<usize>() > RUN_BYTES {
+            return self.transaction(now, entry, record_bytes).1;
         }
+        self.batches.open().messages(stream, first_live, messages, |bytes| record_bytes.push(bytes));
         for Control { of, kind, content } in controls {
             self.batches.open().control(Some(*of), *kind, content);
         }
@@ -229,8 +235,4 @@ impl Log {
         }
         pending
     }
-}
-
-fn body_bytes(message: &Message<'_>) -> usize {
-    message.subject.len() + message.reply.len() + message.headers.len() + message.payload.len()
 }

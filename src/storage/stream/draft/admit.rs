@@ -65,6 +65,39 @@ impl Decider<'_> {
         self.append(stamp, std::slice::from_ref(message), None, recorder).map_err(|why| self.draft.refused(why))
     }
 
+    /// Stores a run of messages in one entry, with the outcome of [admitting](Self::admit) one after the other, and sets their
+    /// numbers and times. It ends before the first that is not stored at once. Returns how many it has stored, and what
+    /// their acknowledgements wait for.
+    pub fn admit_run(
+        &mut self,
+        now: &Clock,
+        messages: &mut [Message<'_>],
+        recorder: &mut impl Recorder,
+    ) -> Option<(usize, Pending)> {
+        recorder.reserve(messages).ok()?;
+        if let Some(dedup) = &self.stream.dedup {
+            dedup.prefetch(messages.iter().filter_map(|message| message.id));
+        }
+        let Config { max_messages, max_bytes, max_per_subject, .. } = *self.draft.config;
+        let is_limited = max_messages.or(max_bytes).or(max_per_subject).is_some();
+        // Removals have no reserved space, so a run ends early if they outgrow it.
+        let mut budget = limits::PUBLISH_SLICE + 2 * messages.len();
+        let (time, mut count) = (self.time(now.time()), 0);
+        for record in &mut *messages {
+            let message = Inbound::plain(record);
+            if budget < limits::PUBLISH_SLICE || !matches!(self.check(now, &message, None), Ok(Passed::Store { .. })) {
+                break;
+            }
+            (record.seq, record.time) = (self.draft.last + 1, time);
+            self.push(Stamp { seq: record.seq, time }, &message);
+            if is_limited {
+                self.enforce_limits(std::slice::from_ref(record), &mut budget);
+            }
+            count += 1;
+        }
+        (count > 0).then(|| (count, self.record(&messages[..count], Urgency::Now, recorder)))
+    }
+
     /// Stores all messages of an atomic batch, or none. They get the next numbers; the answer is that of the last.
     /// One that replaces the whole stream has to be the first, and one that replaces its subject the first of that.
     ///
@@ -110,7 +143,7 @@ impl Decider<'_> {
     }
 
     /// Makes the entry of messages that have passed their checks, numbered from `first` on. `instead` is a message that
-    /// goes with that. Every message enters a stream here.
+    /// goes with that.
     #[inline]
     pub(super) fn append(
         &mut self,
@@ -149,18 +182,25 @@ impl Decider<'_> {
             self.evict(seq, Some(details), Cause::Other);
         }
         self.evict_all(replaced);
-        for record in records {
-            self.enforce_subject(record.subject);
-        }
-        if self.draft.lag == Lag::Long {
-            self.draft.lag = Lag::Endless;
-        }
-        self.enforce_size(&mut { limits::PUBLISH_SLICE });
+        self.enforce_limits(records, &mut { limits::PUBLISH_SLICE });
         let after = self.record(records, Urgency::Now, recorder);
         Ok(Admitted { seq: self.draft.last, time: first.time, duplicate: false, after })
     }
 
+    /// Removes what has to give way to these new messages.
     #[inline]
+    fn enforce_limits(&mut self, stored: &[Message<'_>], budget: &mut usize) {
+        for message in stored {
+            self.enforce_subject(message.subject);
+        }
+        if self.draft.lag == Lag::Long {
+            self.draft.lag = Lag::Endless;
+        }
+        self.enforce_size(budget);
+    }
+
+    /// Every message enters a stream here.
+    #[inline(always)]
     fn push(&mut self, Stamp { seq, time }: Stamp, message: &Inbound<'_>) {
         let draft = &mut *self.draft;
         let before = draft.last;
@@ -192,7 +232,8 @@ impl Decider<'_> {
         draft.queue.push_message(stored);
     }
 
-    #[inline]
+    /// Inlined, so that a run pays for no check that its messages cannot ask for.
+    #[inline(always)]
     fn check(
         &mut self,
         now: &Clock,

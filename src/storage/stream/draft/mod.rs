@@ -365,7 +365,7 @@ impl<'a> Decider<'a> {
         if queue.open() < queue.end() {
             let urgency = if queue.len() > RIDING_MAX { Urgency::Now } else { urgency };
             let changes = Changes { queue, at: *entry_at };
-            let mut record_bytes = SmallVec::new();
+            let mut record_bytes = SmallVec::with_capacity(messages.len());
             let entry = Entry { first_live: self.stream.first, messages, changes, urgency };
             let after = recorder.record(&entry, &mut record_bytes);
             assert_eq!(record_bytes.len(), messages.len(), "the log tells the size of each message");
