@@ -33,6 +33,7 @@ mod redelivery_times;
 mod restarts;
 mod retention;
 mod rollups;
+mod runs;
 mod schedules;
 mod space;
 mod subject_limits;

@@ -226,21 +226,24 @@ impl Leader<'_> {
         self.answer(admitted.after, Answer::Stored { serials, id: message.id });
     }
 
+    /// An atomic one, or a run.
     fn publish_batch(&mut self) {
         let count = self.shared.rng.usize(2..12);
         let parts = Vec::from_iter((0..count).map(|_| (self.shared.rng.usize(..SUBJECTS.len()), self.compose())));
         let messages = Vec::from_iter(parts.iter().map(|(key, (_, payload, _))| self.inbound(*key, payload)));
-        let Ok(admitted) = self.store.append(self.clock, self.tenure.of, Messages::Batch(&messages), None) else {
-            return;
+        let (of, first) = (self.tenure.of, self.store.draft(self.tenure.of).expect("it leads").last_seq() + 1);
+        let stored = if count % 2 == 0 && messages.iter().all(|it| !it.unwanted && it.payload.len() < 1000) {
+            self.store.append_run(self.clock, of, &mut Vec::from_iter(messages.iter().map(|it| it.record(0, 0))))
+        } else {
+            self.store.append(self.clock, of, Messages::Batch(&messages), None).ok().map(|it| (count, it.after))
         };
+        let Some((count, after)) = stored else { return };
         let mut serials = Vec::new();
-        for ((seq, (key, (serial, _, bytes))), message) in
-            (admitted.seq + 1 - count as u64..).zip(&parts).zip(&messages)
-        {
+        for ((seq, (key, (serial, _, bytes))), message) in (first..).zip(&parts).zip(&messages[..count]) {
             self.history.taken.insert(*serial, Taken { seq, subject: SUBJECTS[*key], bytes: *bytes });
             serials.extend(Some(serial).filter(|_| !message.unwanted));
         }
-        self.answer(admitted.after, Answer::Stored { serials, id: None });
+        self.answer(after, Answer::Stored { serials, id: None });
     }
 
     /// Replaces the version of a key that clients know, or that the leader is about to have.

@@ -48,7 +48,7 @@ impl<'a> Inbound<'a> {
 
     /// The message as the log takes it.
     #[inline]
-    pub(super) fn record(&self, seq: u64, time: Time) -> Message<'a> {
+    pub(crate) fn record(&self, seq: u64, time: Time) -> Message<'a> {
         let Self { subject, reply, headers, payload, expires, id, .. } = *self;
         Message { seq, time, subject, reply, headers, payload, expires, id }
     }

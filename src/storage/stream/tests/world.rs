@@ -37,6 +37,8 @@ pub(super) enum Op {
         subjects: Vec<usize>,
         id: Option<u8>,
     },
+    /// Subject, bytes of payload and id of each.
+    Run(Vec<(usize, usize, Option<u8>)>),
     Remove {
         nth: usize,
     },
@@ -92,6 +94,7 @@ pub(super) fn ops(count: Range<usize>) -> impl Strategy<Value = Vec<Op>> {
         30 => publish,
         2 => (prop::collection::vec(0..6_usize, 1..5), prop::option::of(0..20_u8))
             .prop_map(|(subjects, id)| Op::Batch { subjects, id }),
+        5 => prop::collection::vec((0..6_usize, 0..155_usize, prop::option::of(0..100_u8)), 2..9).prop_map(Op::Run),
         4 => nth().prop_map(|nth| Op::Remove { nth }),
         3 => nth().prop_map(|nth| Op::Acknowledge { nth }),
         2 => (prop::option::of(0..8_usize), prop::option::of(0..60_u64), prop_oneof![2 => Just(0), 1 => 0..5_u64])
@@ -286,6 +289,7 @@ impl World {
         match op {
             Op::Publish { .. } => self.run_publish(op),
             Op::Batch { subjects, id } => self.run_batch(subjects, *id),
+            Op::Run(messages) => self.admit_run(messages),
             Op::Remove { nth } => {
                 let Some(seq) = self.nth(*nth) else { return };
                 self.decide(|decider, log| decider.remove(seq, log)).unwrap();
@@ -438,6 +442,24 @@ impl World {
             assert_eq!(admitted.after, Pending::nth(self.log.open_no));
         }
         answer
+    }
+
+    /// The model takes the messages one by one.
+    fn admit_run(&mut self, messages: &[(usize, usize, Option<u8>)]) {
+        // What has to be read for between two messages cannot be compared.
+        let most = if self.is_lazy() { messages.len() } else { 1 };
+        self.settle();
+        let mut run = Vec::from_iter(messages[..most].iter().map(|&(subject, payload, id)| Message {
+            subject: SUBJECTS[subject].as_bytes(),
+            payload: &[0; 200][..payload],
+            id: id.map(u128::from),
+            ..Message::default()
+        }));
+        let now = Clock::at(self.now);
+        let stored = self.decide(|decider, log| decider.admit_run(&now, &mut run, log)).map_or(0, |(count, _)| count);
+        for message in &run[..stored] {
+            assert_eq!(self.model.admit(self.now, &Inbound::plain(message), false), Ok((message.seq, false)));
+        }
     }
 
     pub(super) fn admit_batch(&mut self, messages: &[Inbound<'_>]) -> Result<Admitted, BatchRefused> {
