@@ -6,7 +6,6 @@ use smallvec::SmallVec;
 
 use super::delivery::audience::Removed;
 use super::memory::MemoryMessages;
-use super::reads::cache::DecodedRun;
 use super::replica::{Leadership, Replicas};
 use crate::base::clock::Clock;
 use crate::storage::log::{self, Control, Kind, Log, Message, Pending, SegmentNo, SpaceClass, StreamId};
@@ -68,10 +67,8 @@ impl Recorder for StreamRecorder<'_> {
         let log = match &mut self.destination {
             Destination::Log(log) => log,
             Destination::Memory(memory, bytes) => {
-                for message in messages {
-                    **bytes += memory.insert(message.seq, DecodedRun::in_memory(message));
-                    record_bytes.push(0);
-                }
+                memory.append(messages, bytes);
+                record_bytes.extend(messages.iter().map(|_| 0));
                 return Pending::NONE;
             }
             Destination::Group(leader, replicas, _) => {

@@ -433,8 +433,10 @@ impl Streams {
         self.wake_these(of, &waiting);
     }
 
+    /// Not of a stream in memory, which would have to copy the run to change it.
     fn keep_current(&mut self, key: ConsumerKey, run: Arc<DecodedRun>) {
-        if let Some(entry) = self.entry_mut(key) {
+        let on_disk = self.slot_mut(key.stream).filter(|slot| !slot.stream.config().is_memory());
+        if let Some(entry) = on_disk.and_then(|slot| slot.consumers.get_mut(&key.number)) {
             entry.current = Some(run);
         }
     }

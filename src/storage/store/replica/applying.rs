@@ -17,7 +17,6 @@ use crate::storage::log::format::varint;
 use crate::storage::log::{Kind, Log, PlacedRun, StreamId, Transaction, Urgency};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::cleaning::Cleaner;
-use crate::storage::store::reads::cache::DecodedRun;
 use crate::storage::store::streams::Streams;
 use crate::storage::store::{Notice, Store, StreamSlot, Wake, decode_meta};
 use crate::storage::stream::{Config, Gone, Inbound, Observer, Sizes, Stream};
@@ -160,7 +159,7 @@ impl Store {
         let mut in_memory = Vec::new();
         if slot.stream.config().is_memory() {
             for message in body.messages().map(|record| record.message).filter(|it| it.seq > slot.stream.last_seq()) {
-                *memory_bytes += slot.memory.insert(message.seq, DecodedRun::in_memory(&message));
+                slot.memory.append(&[message], memory_bytes);
                 in_memory.push(Inbound { subject: message.subject, ..Inbound::default() });
             }
         } else {
@@ -218,9 +217,10 @@ impl Streams {
         if !slot.is_follower() || !slot.stream.config().is_memory() {
             return;
         }
-        let owed = Vec::from_iter(slot.stream.owed_seqs().filter_map(|seq| slot.memory.first_from(seq).cloned()));
+        let owed =
+            Vec::from_iter(slot.stream.owed_seqs().filter_map(|seq| Some((seq, slot.memory.first_from(seq)?.clone()))));
         let (stream, _, mut observer) = self.observe(log, of).expect("a group has its replica");
-        for (message, _) in owed.iter().filter_map(|run| run.get(0)) {
+        for (message, _) in owed.iter().filter_map(|(seq, run)| run.find(*seq)) {
             stream.settle_account(&message, &mut observer);
         }
         stream.end_entry(&mut observer);

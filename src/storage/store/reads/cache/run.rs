@@ -1,11 +1,12 @@
 //! Decoded runs: the messages of one run, ready to be handed out.
 
 use std::borrow::Cow;
-use std::ops::RangeInclusive;
+use std::ops::{Deref, RangeInclusive};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use crate::base::parts::append_parts;
 use crate::storage::log::format::codec;
 use crate::storage::log::format::record::records_of_slice;
 use crate::storage::log::index::Slice;
@@ -25,6 +26,34 @@ struct MessageSpans {
     record_bytes: u32,
 }
 
+/// The bytes of a run.
+#[derive(Debug)]
+enum Content {
+    /// A part of what was read or written.
+    Shared(Bytes),
+    Owned(Vec<u8>),
+}
+
+impl Deref for Content {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Shared(bytes) => bytes,
+            Self::Owned(bytes) => bytes,
+        }
+    }
+}
+
+impl Content {
+    #[inline]
+    fn owned(&mut self) -> &mut Vec<u8> {
+        let Self::Owned(bytes) = self else { unreachable!("a run that was read does not change") };
+        bytes
+    }
+}
+
 /// The messages of a run.
 #[derive(Debug)]
 pub(in crate::storage::store) struct DecodedRun {
@@ -32,9 +61,7 @@ pub(in crate::storage::store) struct DecodedRun {
     pub(in crate::storage::store) position: Position,
     pub(in crate::storage::store) first_seq: u64,
     pub(in crate::storage::store) last_seq: u64,
-    bytes: Bytes,
-    /// They are part of what was read or written.
-    shares_bytes: bool,
+    bytes: Content,
     /// One alone needs no memory of its own.
     places: SmallVec<[MessageSpans; 1]>,
     /// Of a message in parts: where each part was first.
@@ -49,6 +76,11 @@ impl DecodedRun {
 
     /// The index of the first message whose number is not below `seq`.
     pub(in crate::storage::store) fn index_of(&self, seq: u64) -> usize {
+        // Most runs have no gaps.
+        let distance = seq.saturating_sub(self.first_seq) as usize;
+        if self.places.get(distance).is_some_and(|place| place.seq == seq) {
+            return distance;
+        }
         self.places.partition_point(|place| place.seq < seq)
     }
 
@@ -59,9 +91,10 @@ impl DecodedRun {
     }
 
     /// The message at an index, and the bytes of its record.
+    #[inline]
     pub(in crate::storage::store) fn get(&self, index: usize) -> Option<(Message<'_>, u32)> {
-        let place = self.places.get(index)?;
-        let part = |(start, end): (u32, u32)| &self.bytes[start as usize..end as usize];
+        let (place, bytes) = (self.places.get(index)?, &*self.bytes);
+        let part = |(start, end): (u32, u32)| &bytes[start as usize..end as usize];
         let message = Message {
             seq: place.seq,
             time: place.time,
@@ -81,8 +114,9 @@ impl DecodedRun {
     }
 
     /// What it takes beside bytes that it shares.
-    pub(super) fn memory(&self) -> usize {
-        size_of_val(&*self.places) + if self.shares_bytes { 0 } else { self.bytes.len() }
+    pub(in crate::storage::store) fn memory(&self) -> usize {
+        let owned = if let Content::Owned(bytes) = &self.bytes { bytes.capacity() } else { 0 };
+        self.places.capacity() * size_of::<MessageSpans>() + owned
     }
 
     /// `accounting` is that of a stream whose subjects may not be stored as they would be now.
@@ -93,12 +127,11 @@ impl DecodedRun {
         accounting: Option<&Accounting>,
     ) -> Result<Self, Flaw> {
         let bytes = match run.content()? {
-            Cow::Borrowed(content) => chunk.slice_ref(content),
-            Cow::Owned(content) => content.into(),
+            Cow::Borrowed(content) => Content::Shared(chunk.slice_ref(content)),
+            Cow::Owned(content) => Content::Owned(content),
         };
-        let mut decoded = Self::of_records(records(&bytes, &run.entry), run.entry.count, position, &bytes, accounting)?;
-        decoded.shares_bytes = run.entry.codec == codec::PLAIN;
-        Ok(decoded)
+        let places = Self::places_of(records(&bytes, &run.entry), run.entry.count, &bytes, accounting)?;
+        Ok(Self::new(position, bytes, places))
     }
 
     /// Copies the content, so that the blocks around it can go.
@@ -108,23 +141,23 @@ impl DecodedRun {
         content: &[u8],
         accounting: Option<&Accounting>,
     ) -> Result<Self, Flaw> {
-        let bytes = Bytes::from(match slice.plain_bytes {
+        let bytes = Content::Owned(match slice.plain_bytes {
             Some(plain_bytes) => codec::decompress_s2(content, plain_bytes, slice.content.offset)?,
             None => [&slice.subject, content].concat(),
         });
         let (subject, content) = bytes.split_at(slice.subject.len());
         let (records, count) = (records_of_slice(content, slice, subject), slice.count.min(content.len() as u32));
-        Self::of_records(records, count, slice.position(segment), &bytes, accounting)
+        let places = Self::places_of(records, count, &bytes, accounting)?;
+        Ok(Self::new(slice.position(segment), bytes, places))
     }
 
     /// All parts of the records lie in `bytes`.
-    fn of_records<'a>(
+    fn places_of<'a>(
         records: impl Iterator<Item = Result<Record<'a>, Flaw>>,
         count: u32,
-        position: Position,
-        bytes: &Bytes,
+        bytes: &[u8],
         accounting: Option<&Accounting>,
-    ) -> Result<Self, Flaw> {
+    ) -> Result<Vec<MessageSpans>, Flaw> {
         let base = bytes.as_ptr().addr();
         let span = |part: &[u8]| {
             if part.is_empty() {
@@ -148,18 +181,13 @@ impl DecodedRun {
                 record_bytes: record.bytes,
             });
         }
-        Ok(Self::new(position, bytes.clone(), SmallVec::from_vec(places)))
+        Ok(places)
     }
 
     #[inline]
-    fn new(position: Position, bytes: Bytes, places: SmallVec<[MessageSpans; 1]>) -> Self {
+    fn new(position: Position, bytes: Content, places: Vec<MessageSpans>) -> Self {
         let [first_seq, last_seq] = [places.first(), places.last()].map(|place| place.map_or(0, |place| place.seq));
-        Self { position, first_seq, last_seq, bytes, shares_bytes: false, places, births: None }
-    }
-
-    /// A message that is kept in memory.
-    pub(in crate::storage::store) fn in_memory(message: &Message<'_>) -> Self {
-        Self::whole(message, Position::new(SegmentNo(0), 0), 0, None)
+        Self { position, first_seq, last_seq, bytes, places: SmallVec::from_vec(places), births: None }
     }
 
     pub(super) fn whole(
@@ -168,23 +196,69 @@ impl DecodedRun {
         record_bytes: u32,
         births: Option<Box<[Position]>>,
     ) -> Self {
-        let parts = [message.subject, message.reply, message.headers, message.payload];
-        let mut bytes = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
-        let mut add = |part: &[u8]| {
-            let start = bytes.len() as u32;
-            bytes.extend_from_slice(part);
-            (start, bytes.len() as u32)
-        };
-        let place = MessageSpans {
-            seq: message.seq,
-            time: message.time,
-            subject: add(message.subject),
-            reply: add(message.reply),
-            headers: add(message.headers),
-            payload: add(message.payload),
-            expires: message.expires,
-            record_bytes,
-        };
-        Self { births, ..Self::new(position, bytes.into(), SmallVec::from_buf([place])) }
+        let mut run = Self { position, births, ..Self::in_memory(&[*message]) };
+        run.places[0].record_bytes = record_bytes;
+        run
     }
+}
+
+/// Runs of a stream in memory, which can change.
+impl DecodedRun {
+    /// What a message adds to the [memory](Self::memory) of one.
+    #[inline]
+    pub(in crate::storage::store) fn memory_of(message: &Message<'_>) -> usize {
+        size_of::<MessageSpans>() + text_bytes(message)
+    }
+
+    /// A copy of some messages, at least one.
+    pub(in crate::storage::store) fn in_memory(messages: &[Message<'_>]) -> Self {
+        let mut run = Self::new(Position::new(SegmentNo(0), 0), Content::Owned(Vec::new()), Vec::new());
+        run.places.reserve_exact(messages.len());
+        run.first_seq = messages[0].seq;
+        run.append(messages);
+        run
+    }
+
+    /// The number of its messages.
+    pub(in crate::storage::store) fn count(&self) -> usize {
+        self.places.len()
+    }
+
+    pub(in crate::storage::store) fn append(&mut self, messages: &[Message<'_>]) {
+        let bytes = self.bytes.owned();
+        bytes.reserve(messages.iter().map(text_bytes).sum());
+        self.places.reserve(messages.len());
+        for message in messages {
+            let Message { seq, time, subject, reply, headers, payload, expires, .. } = *message;
+            let mut end = bytes.len() as u32;
+            append_parts(bytes, [subject, reply, headers, payload]);
+            let mut span = |part: &[u8]| {
+                let start = end;
+                end += part.len() as u32;
+                (start, end)
+            };
+            let (subject, reply, headers, payload) = (span(subject), span(reply), span(headers), span(payload));
+            self.places.push(MessageSpans { seq, time, subject, reply, headers, payload, expires, record_bytes: 0 });
+            self.last_seq = seq;
+        }
+    }
+
+    /// Overwrites the message at an index, which has no subject or content from now on. Returns the memory that it took.
+    pub(in crate::storage::store) fn erase(&mut self, index: usize) -> usize {
+        let place = &mut self.places[index];
+        let text = &mut self.bytes.owned()[place.subject.0 as usize..place.payload.1 as usize];
+        text.fill(0);
+        (place.subject, place.reply, place.headers, place.payload) = Default::default();
+        size_of::<MessageSpans>() + text.len()
+    }
+
+    pub(in crate::storage::store) fn shrink_to_fit(&mut self) {
+        self.bytes.owned().shrink_to_fit();
+        self.places.shrink_to_fit();
+    }
+}
+
+#[inline]
+fn text_bytes(message: &Message<'_>) -> usize {
+    message.subject.len() + message.reply.len() + message.headers.len() + message.payload.len()
 }
