@@ -345,7 +345,11 @@ impl World {
 
     fn carry_out(&mut self, index: usize, out: &mut Outbox) {
         let mut unheard = Vec::new();
-        for action in out.actions() {
+        let singly = |action| match action {
+            ServiceAction::Deliver(deliveries) => deliveries.letters().map(ServiceAction::Publish).collect(),
+            action => vec![action],
+        };
+        for action in out.actions().flat_map(singly) {
             match action {
                 ServiceAction::Publish(letter) => {
                     let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();

@@ -116,12 +116,26 @@ impl store::Outlet for Outlet<'_> {
     }
 
     fn deliver(&mut self, consumer: ConsumerKey, to: Target, message: &Message<'_>, delivery: &Delivery) {
+        self.deliver_run(consumer, to, (*message, *delivery), std::iter::empty());
+    }
+
+    fn deliver_run<'m>(
+        &mut self,
+        consumer: ConsumerKey,
+        to: Target,
+        first: (Message<'m>, Delivery),
+        mut more: impl Iterator<Item = (Message<'m>, Delivery)>,
+    ) {
         let is_only = self.streaming.is_none();
         if let Some(jetstream) = self.jetstream.as_mut().filter(|jetstream| is_only || jetstream.has_consumer(consumer))
         {
-            jetstream.deliver(self.out, consumer, to, message, delivery);
+            jetstream.deliver(self.out, self.out_max, consumer, to, first, more);
         } else if let Some(streaming) = &mut self.streaming {
-            streaming.deliver(self.out, consumer, to, message, delivery);
+            let mut next = Some(first);
+            while let Some((message, delivery)) = next {
+                streaming.deliver(self.out, consumer, to, &message, &delivery);
+                next = if self.out.bytes() < self.out_max { more.next() } else { None };
+            }
         }
     }
 

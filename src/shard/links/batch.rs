@@ -28,6 +28,9 @@
 //! A burst is of kind 7, with account and origin. Its five lengths are the bytes of its subject, 0, the bytes of its
 //! payloads, of its table of tails and of its commands; then the table, and the commands unless they are shared.
 //!
+//! A run of deliveries is of kind 10, with account and origin. Its first and last lengths are the bytes of its destination
+//! and of its records, which follow.
+//!
 //! A message for plain subscriptions only, of the same account and origin as the message before it, has a shorter form:
 //! kind 3, flags, and the five lengths of bytes 24–43 as `u16`; then subject, arguments, body.
 
@@ -40,10 +43,10 @@ use crate::auth::rights::permissions::Permissions;
 use crate::shard::links::masks::ShardMask;
 use crate::shard::neighbours::descriptor::Holder;
 use crate::shard::routing::traced::Scope;
-use crate::shard::service::ReturnPath;
 /// Where a message was published.
 pub(crate) use crate::shard::service::Source as Origin;
 use crate::shard::service::signals::Signal;
+use crate::shard::service::{DeliveryRun, ReturnPath};
 use crate::shard::slots::ConnSlot;
 use crate::wire::burst::Burst;
 use crate::wire::message::{Message, Tail};
@@ -167,6 +170,8 @@ pub(crate) enum BatchItem<'a> {
     Burst { account: AccountNo, origin: Origin, burst: Burst<'a> },
     /// Nobody took the request.
     NoResponders { account: AccountNo, origin: Origin, subject: &'a [u8], reply: &'a [u8] },
+    /// Deliver these messages of a service to plain subscriptions.
+    Deliveries { account: AccountNo, origin: Origin, run: DeliveryRun<'a> },
     /// Read this connection more slowly.
     Stall { origin: Origin, millis: u8 },
     /// Flow control between a connection and a service.
@@ -392,6 +397,14 @@ impl Batch {
         }
     }
 
+    /// Adds a run of deliveries for plain subscriptions.
+    pub(crate) fn push_deliveries(&mut self, account: AccountNo, origin: Origin, run: &DeliveryRun<'_>) {
+        let lengths = [run.to.len(), 0, 0, 0, run.records.len()];
+        Header { kind: 10, flags: 0, queues: 0, account, origin, lengths }.write(&mut self.bytes);
+        self.bytes.extend_from_slice(run.to);
+        self.bytes.extend_from_slice(run.records);
+    }
+
     fn push_name(&mut self, name: &[u8]) {
         self.bytes.extend_from_slice(&(name.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(name);
@@ -554,6 +567,10 @@ impl<'a> Iterator for Items<'a> {
             }
             8 => BatchItem::TraceBegins(&self.batch.scopes[subject_bytes]),
             9 => BatchItem::TraceEnds,
+            10 => {
+                let run = DeliveryRun { to: self.take(subject_bytes), records: self.take(body_bytes) };
+                BatchItem::Deliveries { account, origin, run }
+            }
             _ => BatchItem::Refusal { share: Share::read(self.take(SHARE_BYTES)) },
         })
     }

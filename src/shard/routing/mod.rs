@@ -70,6 +70,8 @@
 //! Publishes without a reply that directly follow one to the same subject take these steps together, as a burst
 //! (`shard/routing/burst.rs`).
 //!
+//! The deliveries of a consumer are routed in runs too (`shard/routing/delivery_run.rs`).
+//!
 //! Buffers, chunks and batches are reused, so that a steady flow of small messages allocates nothing per message.
 
 pub(crate) mod account;
@@ -78,6 +80,7 @@ mod burst;
 pub(crate) mod changed;
 pub(crate) mod crossing;
 pub(crate) mod deliver;
+mod delivery_run;
 pub(crate) mod inquiries;
 pub(crate) mod latency;
 pub(crate) mod receive;

@@ -396,6 +396,7 @@ impl Shard {
                 }
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
                 ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
+                ServiceAction::Deliver(deliveries) => self.post_deliveries(io, deliveries),
                 ServiceAction::Control(control) => self.obey_service(hosted, control),
                 ServiceAction::Subscribe(_) if hosted.is_withdrawn => {}
                 ServiceAction::Subscribe(subscription) => {

@@ -56,6 +56,7 @@ pub(crate) mod signals;
 
 pub(crate) use backpressure::Backpressure;
 pub use outbox::Outbox;
+pub(crate) use outbox::deliveries::{Deliveries, DeliveryRun};
 pub(crate) use outbox::{Letter, OutboxPosition, ServiceAction, ShardControl, TURN_BYTES};
 pub(crate) use purpose::Purpose;
 pub(crate) use return_path::{ReturnPath, UsedImport};

@@ -1,7 +1,10 @@
 //! What a service wants to be done.
 
+pub(super) mod deliveries;
+
 use bytes::Bytes;
 
+use self::deliveries::{Deliveries, RecordedRun};
 use super::{Admission, LeaderChange, Purpose, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::clock::Steering;
@@ -45,6 +48,7 @@ enum RecordedAction {
     Publish(RecordedLetter),
     Relay { to: Option<u16>, source: Source, said_bytes: u32 },
     Frame { to: ServerId, frame_bytes: u32 },
+    Deliver(RecordedRun),
     Control(ShardControl),
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
     Unsubscribe { account: AccountNo, tag: u64, pattern_bytes: u32 },
@@ -86,6 +90,8 @@ pub(crate) enum ServiceAction<'a> {
     },
     /// Send a frame to a peer.
     Frame { to: ServerId, frame: &'a [u8] },
+    /// Publish several messages to one destination.
+    Deliver(Deliveries<'a>),
     /// Anything that has no text in the outbox.
     Control(&'a ShardControl),
     /// Listen.
@@ -410,6 +416,7 @@ impl Outbox {
                 ServiceAction::Relay { to, source, said: part(said_bytes) }
             }
             RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
+            RecordedAction::Deliver(run) => ServiceAction::Deliver(run.read(&mut part)),
             RecordedAction::Control(ref control) => ServiceAction::Control(control),
             RecordedAction::Subscribe { account, tag, of_own_shard, pattern_bytes } => {
                 let pattern = part(pattern_bytes).to_vec();

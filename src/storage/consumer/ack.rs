@@ -199,6 +199,7 @@ impl Consumer {
         self.changes.floor();
     }
 
+    #[inline]
     pub(super) fn tell_acknowledged(&mut self, seq: u64) {
         if let Some(Event::Acknowledged { last, .. }) = self.events.last_mut()
             && *last + 1 == seq

@@ -172,12 +172,7 @@ impl Consumer {
             }
             Target::Request(id) => {
                 let deliveries = queued.map_or(1, |place| self.ledger.get(place).deliveries.saturating_add(1));
-                let left = self.num_pending - u64::from(queued.is_none());
-                let time = found.time.unsigned_abs();
-                let numbers = [u64::from(deliveries), found.seq, self.next_consumer_seq, time, left];
-                let Some(requests) = &mut self.requests else { return Step::Again };
-                if !requests.take(id, self.config.pins, u64::from(found.bytes), || bytes_of(numbers), &mut self.events)
-                {
+                if !self.charge_request(id, found, deliveries, self.num_pending - u64::from(queued.is_none())) {
                     return Step::Again;
                 }
                 NOBODY
@@ -191,15 +186,68 @@ impl Consumer {
             // It was idle. At a jump its client would make a new one, and perhaps read the whole stream again.
             self.next_consumer_seq = self.delivered.consumer_seq + 1;
         }
-        let consumer_seq = self.next_consumer_seq;
-        self.next_consumer_seq += 1;
-        self.delivered.consumer_seq = consumer_seq;
+        let consumer_seq = self.take_number();
         self.changes.moved();
         let deliveries = match queued {
             Some(place) => self.deliver_again(now, place, owner),
-            None => self.deliver_new(now, found, owner),
+            None => {
+                if self.each.pop_first().is_none() {
+                    self.next_seq = found.seq + 1;
+                }
+                if let Some(pacing) = &mut self.pacing {
+                    pacing.sent(found.time, now);
+                }
+                self.deliver_new(now, found, owner)
+            }
         };
         Step::Send(Delivery { consumer_seq, deliveries, num_pending: self.num_pending })
+    }
+
+    /// Right after a delivery to `to`: how many times in a row [`Consumer::next`] would want a new message for it, unless
+    /// its bytes run out. Zero where that has to be decided for each one.
+    pub(crate) fn credit(&self, now: Tick, to: Target) -> u64 {
+        let is_timed = self.bucket.is_some() || self.pacing.is_some() || now >= self.ledger.earliest();
+        if is_timed || !self.queue.is_empty() || !self.each.is_empty() {
+            return 0;
+        }
+        let of_recipient = match to {
+            Target::Member(id) => self.members.sole_credit(id),
+            Target::Request(id) => self.requests.as_ref().map_or(0, |requests| requests.sole_credit(id)),
+        };
+        let limit = self.config.max_ack_pending.filter(|_| self.config.ack != AckPolicy::None);
+        let room = limit.map_or(u64::MAX, |most| u64::from(most.get()).saturating_sub(self.ledger.len() as u64));
+        self.num_pending.min(room).min(of_recipient.into())
+    }
+
+    /// [`Consumer::next`] and [`Consumer::deliver`] in one, for the next matching message, within the
+    /// [credit](Consumer::credit) of `to`. `None` ends that.
+    #[inline(always)]
+    pub(crate) fn deliver_on_credit(&mut self, now: Tick, to: Target, found: &FoundMessage) -> Option<Delivery> {
+        if !self.may_number() {
+            return None;
+        }
+        let owner = match to {
+            Target::Member(id) => id.index,
+            Target::Request(id) => self.charge_request(id, found, 1, self.num_pending - 1).then_some(NOBODY)?,
+        };
+        self.next_seq = found.seq + 1;
+        let (consumer_seq, deliveries) = (self.take_number(), self.deliver_new(now, found, owner));
+        Some(Delivery { consumer_seq, deliveries, num_pending: self.num_pending })
+    }
+
+    /// Whether a request takes a message, after which so many are `left`.
+    #[inline(always)]
+    fn charge_request(&mut self, id: RequestId, found: &FoundMessage, deliveries: u32, left: u64) -> bool {
+        let Some(requests) = &mut self.requests else { return false };
+        let numbers = [deliveries.into(), found.seq, self.next_consumer_seq, found.time.unsigned_abs(), left];
+        requests.take(id, self.config.pins, found.bytes.into(), || bytes_of(numbers), &mut self.events)
+    }
+
+    #[inline]
+    fn take_number(&mut self) -> u64 {
+        self.delivered.consumer_seq = self.next_consumer_seq;
+        self.next_consumer_seq += 1;
+        self.delivered.consumer_seq
     }
 
     /// There is no matching message that could be delivered, whatever was counted. `next` is asked again.
@@ -244,15 +292,10 @@ impl Consumer {
         deliveries
     }
 
+    #[inline(always)]
     fn deliver_new(&mut self, now: Tick, found: &FoundMessage, owner: u16) -> u32 {
-        if self.each.pop_first().is_none() {
-            self.next_seq = found.seq + 1;
-        }
         self.num_pending -= 1;
         self.delivered.stream_seq = self.delivered.stream_seq.max(found.seq);
-        if let Some(pacing) = &mut self.pacing {
-            pacing.sent(found.time, now);
-        }
         if self.config.ack == AckPolicy::None {
             self.lift_floor(self.delivered);
             self.tell_acknowledged(found.seq);
@@ -290,6 +333,7 @@ impl Consumer {
     }
 
     /// Whether the next delivery has a number. Asks for more in time.
+    #[inline]
     fn may_number(&mut self) -> bool {
         if self.commits_deliveries {
             // Only its creation and a reset reserve any, and their answers come first.

@@ -3,6 +3,7 @@
 //! A pure state machine: no I/O, no clock, no randomness. It never sees a message. It says what it wants
 //! ([`Consumer::next`]: this message again, or the first new one from here on), whoever drives it finds the message and
 //! hands it over ([`Consumer::deliver`]), and the answer says how to send it. Filters are matched by the driver too.
+//! A sole recipient gets the new messages that follow on [credit](Consumer::credit), without the question.
 //!
 //! # How it is driven
 //! * Creation: resolve [`Start`] to an [`Origin`] through the stream, [`Consumer::new`], count the matching messages

@@ -206,8 +206,8 @@ pub trait Outlet {
         false
     }
 
-    /// Whether a member or a pull request can take a message. Asked before each delivery, and before the message is
-    /// looked for.
+    /// Whether a member or a pull request can take a message. Asked before each run of deliveries, and before its
+    /// first message is looked for.
     fn takes(&mut self, _consumer: ConsumerKey, _to: Target) -> Takes {
         Takes::Now
     }
@@ -215,6 +215,22 @@ pub trait Outlet {
     /// Sends a message. What cannot be sent now has to be queued; a member that is to get nothing more is told so with
     /// [`Consumer::set_presence`] through [`Store::consumer`].
     fn deliver(&mut self, consumer: ConsumerKey, to: Target, message: &Message<'_>, delivery: &Delivery);
+
+    /// Sends a message, and as many `more` as the same recipient can take now. Each counts as delivered once it is drawn.
+    fn deliver_run<'m>(
+        &mut self,
+        consumer: ConsumerKey,
+        to: Target,
+        first: (Message<'m>, Delivery),
+        mut more: impl Iterator<Item = (Message<'m>, Delivery)>,
+    ) {
+        self.deliver(consumer, to, &first.0, &first.1);
+        while self.takes(consumer, to) == Takes::Now
+            && let Some((message, delivery)) = more.next()
+        {
+            self.deliver(consumer, to, &message, &delivery);
+        }
+    }
 
     /// Something has happened to a consumer.
     fn event(&mut self, consumer: ConsumerKey, event: consumer::Event);

@@ -7,7 +7,7 @@ use crate::jetstream::Server;
 use crate::jetstream::advisories::ConsumerEvent;
 use crate::jetstream::api::headers;
 use crate::jetstream::home::{Home, Timer};
-use crate::shard::service::{Interest, Letter, Outbox, OutboxPosition, Purpose};
+use crate::shard::service::{Interest, Letter, Outbox, OutboxPosition};
 use crate::storage::consumer::{Delivery, Event, Target, TerminatedBy};
 use crate::storage::log::{Message, Pending};
 use crate::storage::store::{ConsumerKey, Takes};
@@ -93,27 +93,18 @@ impl Outlet<'_> {
         }
     }
 
-    /// Sends a message to whoever it is for.
-    pub(crate) fn deliver(
+    /// Sends a message to whoever it is for, and `more` until `out` has `out_max` bytes or flow control steps in.
+    pub(crate) fn deliver<'m>(
         &mut self,
         out: &mut Outbox,
+        out_max: usize,
         consumer: ConsumerKey,
         to: Target,
-        message: &Message<'_>,
-        delivery: &Delivery,
+        (mut message, mut delivery): (Message<'m>, Delivery),
+        mut more: impl Iterator<Item = (Message<'m>, Delivery)>,
     ) {
-        let Consumers { entries, scratch, held, .. } = &mut self.home.consumers;
+        let Consumers { entries, reply, held, .. } = &mut self.home.consumers;
         let Some(entry) = entries.get_mut(&consumer) else { return };
-        scratch.clear();
-        scratch.extend_from_slice(&entry.ack_head);
-        let time = message.time.unsigned_abs();
-        let numbers = [delivery.deliveries.into(), message.seq, delivery.consumer_seq, time, delivery.num_pending];
-        for (place, number) in numbers.into_iter().enumerate() {
-            if place > 0 {
-                scratch.push(b'.');
-            }
-            scratch.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-        }
         let now = self.now.tick();
         match (to, &mut entry.push) {
             (Target::Request(id), _) => {
@@ -123,48 +114,47 @@ impl Outlet<'_> {
             (Target::Member(_), Some(push)) => push.active_at = now,
             (Target::Member(_), None) => return,
         }
-        let mut altered = entry.config.headers_only.then(|| with_size(message));
-        let payload = if altered.is_some() { b"" } else { message.payload };
-        if let Some((id, is_new)) = entry.pinned(self.now, self.random) {
-            altered = Some(headers::with_field(altered.as_deref().unwrap_or(message.headers), "Nats-Pin-Id", id));
-            if is_new {
-                self.home.agenda.timers.insert((now + entry.config.priority_timeout, Timer::Pin(consumer)));
-                let account_name = self.home.streams.get(consumer.stream).map_or("", |stream| &*stream.account_name);
-                entry.tell_of_pin(self.now, self.server, out, account_name);
-            }
+        let pin = entry.pinned(self.now, self.random).map(|(id, is_new)| (id.to_owned(), is_new));
+        if let Some((_, true)) = pin {
+            self.home.agenda.timers.insert((now + entry.config.priority_timeout, Timer::Pin(consumer)));
+            let account_name = self.home.streams.get(consumer.stream).map_or("", |stream| &*stream.account_name);
+            entry.tell_of_pin(self.now, self.server, out, account_name);
         }
-        let (inbox, group): (&[u8], &[u8]) = match (to, &entry.push) {
-            (Target::Request(id), _) => {
-                let Some(inbox) = entry.requests.get(&id.0) else { return };
-                (&inbox.reply, b"")
+        let mut held_seqs = entry.commits_deliveries.then(|| held.seqs_of(entry, consumer, to));
+        let config = &*entry.config;
+        let letter = match to {
+            Target::Request(id) => Letter::to(entry.account, &entry.requests[&id.0].reply),
+            Target::Member(_) => Letter {
+                group: config.deliver_group.as_bytes(),
+                ..Letter::publication(entry.account, config.deliver_subject.as_bytes())
+            },
+        };
+        let mut run = out.deliveries(Letter { flow: entry.flow, ..letter });
+        let mut flow = entry.push.as_mut().and_then(|push| push.flow_control.as_mut());
+        reply.set_head(&entry.ack_head);
+        loop {
+            let mut altered = config.headers_only.then(|| with_size(&message));
+            let payload = if altered.is_some() { b"" } else { message.payload };
+            if let Some((id, _)) = &pin {
+                altered = Some(headers::with_field(altered.as_deref().unwrap_or(message.headers), "Nats-Pin-Id", id));
             }
-            (Target::Member(_), _) => (entry.config.deliver_subject.as_bytes(), entry.config.deliver_group.as_bytes()),
-        };
-        let headers = altered.as_deref().unwrap_or(message.headers);
-        let letter = Letter {
-            account: entry.account,
-            to: inbox,
-            group,
-            subject: message.subject,
-            reply: scratch,
-            header_bytes: headers.len(),
-            payload_bytes: payload.len(),
-            flow: entry.flow,
-            purpose: if entry.push.is_some() { Purpose::Publication } else { Purpose::Reply },
-        };
-        if entry.commits_deliveries {
-            held.note(entry, consumer, to, message.seq);
-        }
-        out.post(&letter, |bytes| {
-            bytes.extend_from_slice(headers);
-            bytes.extend_from_slice(payload);
-        });
-        let sent = (message.subject.len() + scratch.len() + headers.len() + payload.len()) as u64;
-        let flow = entry.push.as_mut().and_then(|push| push.flow_control.as_mut());
-        if let Some(flow) = flow.filter(|_| matches!(to, Target::Member(_)))
-            && flow.sent(sent, entry.config.sourcing && delivery.num_pending == 0)
-        {
-            entry.ask_for_flow(out, self.random);
+            let headers = altered.as_deref().unwrap_or(message.headers);
+            let Delivery { consumer_seq, deliveries, num_pending } = delivery;
+            let reply =
+                reply.with([deliveries.into(), message.seq, consumer_seq, message.time.unsigned_abs(), num_pending]);
+            run.push(message.subject, reply, headers, payload);
+            if let Some(seqs) = &mut held_seqs {
+                seqs.push(message.seq);
+            }
+            let sent = (message.subject.len() + reply.len() + headers.len() + payload.len()) as u64;
+            if flow.as_mut().is_some_and(|flow| flow.sent(sent, config.sourcing && num_pending == 0)) {
+                return entry.ask_for_flow(out, self.random);
+            }
+            if run.outbox_bytes() >= out_max || flow.as_ref().is_some_and(|flow| !flow.has_room()) {
+                return;
+            }
+            let Some(next) = more.next() else { return };
+            (message, delivery) = next;
         }
     }
 

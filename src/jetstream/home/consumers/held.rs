@@ -118,9 +118,14 @@ impl HeldDeliveries {
         !is_blocked && !self.is_closed && !self.is_draining(key.stream)
     }
 
-    /// The consumer at work has made a delivery. [`HeldDeliveries::open_batch`] follows its last one.
+    /// Where the consumer at work notes its deliveries to `to`. [`HeldDeliveries::open_batch`] follows its last one.
     #[inline]
-    pub(super) fn note(&mut self, entry: &ConsumerEntry, consumer: ConsumerKey, to: Target, seq: u64) {
+    pub(super) fn seqs_of(
+        &mut self,
+        entry: &ConsumerEntry,
+        consumer: ConsumerKey,
+        to: Target,
+    ) -> &mut SmallVec<[u64; 2]> {
         let request = if let Target::Request(id) = to { Some(id) } else { None };
         let recipient = self.recipients.entry(request).or_insert_with(|| {
             let inbox = request.map(|id| entry.requests[&id.0].uncharged_copy());
@@ -132,7 +137,7 @@ impl HeldDeliveries {
                 seqs: SmallVec::new(),
             }
         });
-        recipient.seqs.push(seq);
+        &mut recipient.seqs
     }
 
     /// Returns the number of the batch that waits for `pending`, which is the last one of its stream.

@@ -10,6 +10,7 @@ pub(super) mod pins;
 pub(super) mod pull;
 pub(super) mod pull_totals;
 pub(super) mod push;
+mod reply_template;
 pub(super) mod resets;
 pub(super) mod shared_pulls;
 pub(super) mod start;
@@ -27,6 +28,7 @@ use self::pins::Pin;
 use self::pull::PullInbox;
 use self::pull_totals::PullTotals;
 use self::push::Push;
+use self::reply_template::ReplyTemplate;
 use self::shared_pulls::SharedPulls;
 use self::start::StartSearch;
 use self::tenures::Tenures;
@@ -93,8 +95,7 @@ pub(in crate::jetstream) struct Consumers {
     updates_without_room: Allowance,
     /// Counts turns: whether a client is still there is asked once in each.
     turn: u64,
-    /// For the reply subject of a delivery.
-    scratch: Vec<u8>,
+    reply: ReplyTemplate,
 }
 
 /// Serves the requests about consumers, and makes the changes that concern both a consumer and the entry of its stream.
@@ -355,7 +356,7 @@ impl Consumers {
 
     pub(super) fn rest(&mut self) {
         self.held.rest();
-        self.scratch = Vec::new();
+        self.reply = ReplyTemplate::default();
     }
 
     /// Whether acknowledgements of a consumer that want no answer can go straight to the store.

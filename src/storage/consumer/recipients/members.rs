@@ -164,6 +164,11 @@ impl Members {
         self.turn = id.index + 1;
     }
 
+    /// How many more a member may hold, if it is the only one; else zero.
+    pub(crate) fn sole_credit(&self, id: MemberId) -> u32 {
+        self.get(id).filter(|_| self.online == 1).map_or(0, |member| member.credit.saturating_sub(member.pending))
+    }
+
     /// Who gets a new message.
     pub(crate) fn for_new(&self, choice: Choice) -> Option<MemberId> {
         let with =

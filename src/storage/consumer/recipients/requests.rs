@@ -177,6 +177,12 @@ impl Requests {
         self.queue.iter().find(|waiting| !waiting.is_paused && is_served(waiting)).map(|waiting| waiting.id)
     }
 
+    /// How many more a request wants, if it is the only one and has no conditions; else zero.
+    pub(crate) fn sole_credit(&self, id: RequestId) -> u32 {
+        let is_sole = self.queue.len() == 1 && !self.have_conditions();
+        self.queue.front().filter(|only| is_sole && only.id == id).map_or(0, |only| only.left)
+    }
+
     /// Passes over the requests that `is_paused` names, and no others.
     pub(crate) fn pause(&mut self, is_paused: impl Fn(RequestId) -> bool) {
         self.queue.iter_mut().for_each(|waiting| waiting.is_paused = is_paused(waiting.id));
@@ -184,6 +190,7 @@ impl Requests {
 
     /// Takes `bytes` of a request for one message, and those of its `numbers` if they count. False if it is gone, or
     /// is now because they do not fit. If the consumer `pins`, its client gets all messages from now on, unless another does.
+    #[inline]
     pub(crate) fn take(
         &mut self,
         id: RequestId,

@@ -4,12 +4,14 @@ pub(super) mod audience;
 pub(super) mod candidates;
 mod counting;
 pub(super) mod interest;
+mod run;
 mod search;
 
 use std::sync::Arc;
 
 use self::audience::{Audience, Crowds, Numbers, Removed};
 pub(super) use self::counting::Count;
+use self::run::RunCursor;
 use self::search::NextMessage;
 use super::commits::Writer;
 use super::reads::cache::DecodedRun;
@@ -19,7 +21,7 @@ use super::{ConsumerKey, DELTA, Outlet, Store, Takes, Wake, head};
 use crate::base::clock::{Clock, Tick};
 use crate::base::subject::matches;
 use crate::base::work::{self, WorkMeter};
-use crate::storage::consumer::{Consumer, Event, FoundMessage, Step, Target, Want};
+use crate::storage::consumer::{Consumer, Event, Target, Want};
 use crate::storage::log::{Pending, StreamId, Urgency};
 use crate::storage::stream::{Inbound, MemorySupply, Retention};
 
@@ -41,11 +43,6 @@ pub(crate) fn consumers_served(f: impl FnOnce()) -> usize {
     let before = SERVED.get();
     f();
     SERVED.get() - before
-}
-
-/// What a delivery takes of the slice of a turn.
-fn cost(found: &FoundMessage) -> u32 {
-    1 + found.bytes / COST_BYTES
 }
 
 /// Counts the work of telling so many consumers of a change, which is a fraction of a look for each.
@@ -108,7 +105,7 @@ impl Store {
                 self.streams.wake_consumer(key);
                 break;
             }
-            // Asked anew after each message: credit, the next member and pull requests have changed with it.
+            // Asked anew after each run: credit, the next member and pull requests have changed with it.
             let Some(entry) = self.streams.consumer_mut(key) else { return };
             let (seq, to, is_new) = match entry.next(now.tick()) {
                 Want::Nothing => break self.streams.keep_selected(key, None),
@@ -164,9 +161,11 @@ impl Store {
                     }
                 }
                 NextMessage::Found(run, seq) => {
-                    let cost = self.streams.hand_out(now, key, to, &run, seq, outlet);
-                    budget = budget.saturating_sub(cost);
-                    self.streams.hand_out_more(now, key, &run, &mut budget, outlet);
+                    let Some(slot) = self.streams.slot_mut(key.stream) else { return };
+                    let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
+                    let (message, _) = run.find(seq).expect("it was found there");
+                    RunCursor::new(now.tick(), &slot.stream, entry, &run, to, &mut budget)
+                        .deliver(key, message, outlet);
                     self.streams.keep_current(key, run);
                 }
             }
@@ -262,61 +261,6 @@ impl Streams {
     /// The consumers of a stream share the [budget of work](work) with all others of this account.
     pub(crate) fn set_account(&mut self, of: StreamId, account: u32) {
         self.slot_mut(of).into_iter().for_each(|slot| slot.account = account);
-    }
-
-    fn hand_out(
-        &mut self,
-        now: &Clock,
-        key: ConsumerKey,
-        to: Target,
-        run: &DecodedRun,
-        seq: u64,
-        outlet: &mut impl Outlet,
-    ) -> u32 {
-        let Some((message, _)) = run.find(seq) else { return 1 };
-        let bytes = message.subject.len() + message.headers.len() + message.payload.len();
-        let found = FoundMessage { seq, time: message.time, bytes: bytes as u32 };
-        let Some(entry) = self.consumer_mut(key) else { return 1 };
-        if let Step::Send(delivery) = entry.deliver(now.tick(), to, &found) {
-            outlet.deliver(key, to, &message, &delivery);
-        }
-        cost(&found)
-    }
-
-    /// Goes on with new messages that lie one behind the other in the run at hand, which need no search.
-    fn hand_out_more(
-        &mut self,
-        now: &Clock,
-        key: ConsumerKey,
-        run: &DecodedRun,
-        budget: &mut u32,
-        outlet: &mut impl Outlet,
-    ) {
-        let Some(slot) = self.slot_mut(key.stream) else { return };
-        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
-        let (mut index, meter) = (run.index_of(entry.consumer.next_seq()), WorkMeter::start());
-        while *budget > 0
-            && let Some((message, _)) = run.get(index)
-            && let Want::New { from, to } = entry.consumer.next(now.tick())
-            && from == message.seq
-            && slot.stream.is_live(from)
-            && outlet.takes(key, to) == Takes::Now
-        {
-            index += 1;
-            if !entry.wants(message.subject) {
-                entry.count_look(message.subject);
-                entry.consumer.passed(from);
-                if meter.is_step_done() {
-                    return;
-                }
-                continue;
-            }
-            let bytes = message.subject.len() + message.headers.len() + message.payload.len();
-            let found = FoundMessage { seq: from, time: message.time, bytes: bytes as u32 };
-            let Step::Send(delivery) = entry.consumer.deliver(now.tick(), to, &found) else { return };
-            *budget = budget.saturating_sub(cost(&found));
-            outlet.deliver(key, to, &message, &delivery);
-        }
     }
 
     fn note_held(&mut self, key: ConsumerKey) {
@@ -467,6 +411,7 @@ impl super::ConsumerSlot {
         work::count(self.consumer.config().filters.len() as u64 / 2);
     }
 
+    #[inline]
     pub(super) fn wants(&self, subject: &[u8]) -> bool {
         let filters = &self.consumer.config().filters;
         filters.is_empty() || filters.iter().any(|filter| matches(filter.as_bytes(), subject))
