@@ -87,21 +87,23 @@ pub(crate) fn tokens(subject: &[u8]) -> Tokens<'_> {
 /// Whether a message published to `literal` reaches a subscription to `pattern`.
 ///
 /// Filters of requests come here unchecked: a `>` that is not their last token is only a name.
-pub(crate) fn matches(pattern: &[u8], literal: &[u8]) -> bool {
-    if tokens(literal).any(<[u8]>::is_empty) {
-        return false;
-    }
-    let mut wanted = tokens(pattern);
-    let mut given = tokens(literal);
+pub(crate) fn matches(mut pattern: &[u8], mut literal: &[u8]) -> bool {
+    // Byte by byte, as most tokens end before a search for their end would have begun.
     loop {
-        match (wanted.next(), given.next()) {
-            (None, None) => return true,
-            (Some(REST), Some(_)) if wanted.rest.is_none() => return true,
-            (Some(ONE), Some(_)) => {}
-            // A published `*` or `>` is only a name, and equal to no literal token of a pattern.
-            (Some(name), Some(token)) if name == token => {}
-            _ => return false,
-        }
+        let (wanted, given) = match (pattern, literal) {
+            (_, [] | [SEPARATOR, ..]) | (REST, [.., SEPARATOR]) => return false,
+            (REST, _) => return !literal.windows(2).any(|pair| pair == [SEPARATOR; 2]),
+            (ONE | [b'*', SEPARATOR, ..], _) => (1, literal.iter().take_while(|byte| **byte != SEPARATOR).count()),
+            // A published `*` or `>` is only a name.
+            _ => {
+                let same = pattern.iter().zip(literal).take_while(|(a, b)| a == b && **a != SEPARATOR).count();
+                (same, same)
+            }
+        };
+        (pattern, literal) = match (&pattern[wanted..], &literal[given..]) {
+            ([SEPARATOR, pattern @ ..], [SEPARATOR, literal @ ..]) => (pattern, literal),
+            (pattern, literal) => return pattern.is_empty() && literal.is_empty(),
+        };
     }
 }
 
