@@ -15,7 +15,7 @@ use crate::shard::service::{Outbox, Subscription};
 /// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.
 pub(crate) const TAGS: u64 = 1 << 60;
 pub(super) const REQUESTS: u64 = TAGS;
-const ACKS: u64 = 2 << 60;
+pub(super) const ACKS: u64 = 2 << 60;
 const FLOW_CONTROLS: u64 = 3 << 60;
 /// The bits in which those three differ.
 pub(super) const KINDS: u64 = 3 << 60;

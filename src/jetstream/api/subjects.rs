@@ -334,9 +334,9 @@ impl<'a> AckSubject<'a> {
     /// The message, from the five tokens that follow the name of the consumer.
     #[inline]
     pub(crate) fn seq_behind_consumer(rest: &[u8]) -> Option<u64> {
-        let (deliveries, rest) = split(rest)?;
-        let (seq, rest) = split(rest)?;
-        number(deliveries).and(number(seq)).filter(|_| memchr::memchr_iter(b'.', rest).count() == 2)
+        let (_deliveries, rest) = split_number(rest)?;
+        let (seq, rest) = split_number(rest)?;
+        (count_dots(rest) == 2).then_some(seq)
     }
 
     /// The time of the message, from the same tokens.
@@ -379,6 +379,27 @@ fn split(text: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&text[..at], &text[at + 1..]))
 }
 
+/// The first token as a [`number`], and what follows its dot.
+#[inline]
+fn split_number(text: &[u8]) -> Option<(u64, &[u8])> {
+    /// So many cannot overflow.
+    const DIGITS_MAX: usize = 19;
+    let (mut sum, mut digits) = (0_u64, 0);
+    while let Some(digit @ 0..=9) = text.get(digits).map(|byte| byte.wrapping_sub(b'0')) {
+        (sum, digits) = (sum.wrapping_mul(10).wrapping_add(digit.into()), digits + 1);
+    }
+    let rest = text[digits..].strip_prefix(b".")?;
+    Some((if (1..=DIGITS_MAX).contains(&digits) { sum } else { number(&text[..digits])? }, rest))
+}
+
+/// Eight bytes at a time: `memchr` goes through so short a text byte by byte.
+#[inline]
+fn count_dots(text: &[u8]) -> usize {
+    let count = |bytes: &[u8]| usize::from(bytes.iter().map(|byte| u8::from(*byte == b'.')).sum::<u8>());
+    let (words, rest) = text.as_chunks::<8>();
+    words.iter().map(|word| count(word)).sum::<usize>() + count(rest)
+}
+
 /// A number of digits alone.
 #[inline]
 pub(crate) fn number(digits: &[u8]) -> Option<u64> {
@@ -394,6 +415,17 @@ pub(crate) fn number(digits: &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_five_tokens_that_begin_with_two_numbers_name_a_message() {
+        let seq = |rest: &str| AckSubject::seq_behind_consumer(rest.as_bytes());
+        assert_eq!(seq("1.27.3.1798953854000000000.0"), Some(27));
+        assert_eq!(seq("1.18446744073709551615.3.4.5"), Some(u64::MAX));
+        for wrong in ["1.18446744073709551616.3.4.5", "1.2.3.4", "1.2.3.4.5.6.7", "1..3.4.5", "x.2.3.4.5", "1.2x.3.4.5"]
+        {
+            assert_eq!(seq(wrong), None, "{wrong}");
+        }
+    }
 
     #[test]
     fn calls() {

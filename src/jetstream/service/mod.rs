@@ -9,7 +9,7 @@ use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
 use super::cluster::{self, Claims, Cluster, Fingerprint, HomeReport, Membership, Mode, RecentCopies};
 use super::home::{COPIES, Context, Home, Kept, Outlet, Request, Requester, StoreView, refuse, status};
-use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
+use super::listening::{ACKS, BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::request_queue::RequestQueue;
@@ -353,7 +353,7 @@ impl JetStream {
             }
         }
         let tag = if tag & OF_LEADER == 0 { tag } else { tag & KINDS };
-        if !source.may_request() {
+        if !source.may_request() || tag == ACKS && self.acknowledge_usual(env, account, [subject, reply, payload]) {
             return;
         }
         let path = mail
@@ -421,6 +421,8 @@ impl JetStream {
             Some(RelayMessage::Request(passed) | RelayMessage::PossibleCopy(passed)) => {
                 self.request(env, source, passed, Hop::Last);
             }
+            Some(RelayMessage::Ack(it))
+                if self.acknowledge_usual(env, it.account, [it.subject, it.reply, it.payload]) => {}
             Some(RelayMessage::Ack(passed)) => self.acknowledge(env, source, passed, Hop::Last),
             Some(RelayMessage::Orphan(passed)) => self.find_mirror(env, source, passed),
             Some(RelayMessage::ForOrigin { mirror, passed }) => {
@@ -582,10 +584,15 @@ impl JetStream {
         }
     }
 
-    /// An acknowledgement, or an answer to flow control.
-    fn acknowledge(&mut self, env: &mut ShardEnv<'_>, source: Source, passed: Passed<'_>, hop: Hop) {
-        let Passed { account, subject, reply, headers, payload, .. } = passed;
-        // The usual one, which expects no answer.
+    /// Takes the usual acknowledgement, which expects no answer and is for the same consumer as the last one. Returns whether
+    /// it was one.
+    #[inline]
+    fn acknowledge_usual(
+        &self,
+        env: &mut ShardEnv<'_>,
+        account: AccountNo,
+        [subject, reply, payload]: [&[u8]; 3],
+    ) -> bool {
         if matches!(payload, b"" | b"+ACK")
             && reply.is_empty()
             && let Some(last) = self.last_ack.as_ref().filter(|last| last.account == account)
@@ -594,10 +601,14 @@ impl JetStream {
             && last.renumbered_at.is_none_or(|at| AckSubject::time_behind_consumer(numbers) >= Some(at))
         {
             let acknowledge = |consumer: &mut Consumer| consumer.ack(env.now.tick(), seq);
-            if env.logs[last.home].store.with_consumer(last.consumer, acknowledge).is_some() {
-                return;
-            }
+            return env.logs[last.home].store.with_consumer(last.consumer, acknowledge).is_some();
         }
+        false
+    }
+
+    /// Any acknowledgement, or an answer to flow control.
+    fn acknowledge(&mut self, env: &mut ShardEnv<'_>, source: Source, passed: Passed<'_>, hop: Hop) {
+        let Passed { account, subject, reply, headers, .. } = passed;
         let flow = AckSubject::parse_flow_control(subject);
         let Some(ack) = flow.or_else(|| AckSubject::parse(subject)) else { return };
         if self.server.is_from_deleted_copy(headers) {

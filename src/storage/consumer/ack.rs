@@ -117,11 +117,11 @@ impl Consumer {
     }
 
     fn ack_one(&mut self, seq: u64) -> Reply {
-        let Some(place) = self.ledger.find(seq) else {
+        let lowest = self.ledger.first().is_some_and(|first| first.seq == seq);
+        let Some(place) = lowest.then_some(0).or_else(|| self.ledger.find(seq)) else {
             self.ack_given_up(seq);
             return Reply::Known;
         };
-        let lowest = self.ledger.first().is_some_and(|first| first.seq == seq);
         let entry = self.ledger.remove(place);
         self.account_acknowledged(&entry);
         if lowest {
@@ -173,7 +173,9 @@ impl Consumer {
     /// Accounts of an entry that has left the ledger.
     pub(super) fn account_removed(&mut self, entry: &PendingAck) {
         self.repeated -= u64::from(entry.deliveries > 1);
-        self.delays.remove(&entry.seq);
+        if !self.delays.is_empty() {
+            self.delays.remove(&entry.seq);
+        }
         self.give_back(entry.owner);
     }
 

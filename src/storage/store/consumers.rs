@@ -98,7 +98,9 @@ impl Store {
     pub fn with_consumer<R>(&mut self, key: ConsumerKey, change: impl FnOnce(&mut Consumer) -> R) -> Option<R> {
         let slot = self.streams.entry_mut(key)?;
         let outcome = change(&mut slot.consumer);
-        self.streams.wake_consumer(key);
+        if !slot.dirty {
+            self.streams.wake_consumer(key);
+        }
         Some(outcome)
     }
 
