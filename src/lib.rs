@@ -32,7 +32,7 @@
 //!
 //! | Module | Is about | Parts |
 //! |---|---|---|
-//! | [`base`] | time, collections, rings, subjects | [`base::version`], [`base::sys`], [`base::text`], [`base::clock`], [`base::cluster_version`],  [`base::compact`], [`base::parts`], [`base::ring`], [`base::subject`], [`base::server_id`], [`base::work`] |
+//! | [`base`] | time, collections, rings, subjects | [`base::version`], [`base::sys`], [`base::text`], [`base::clock`], [`base::cluster_version`],  [`base::compact`], [`base::parts`], [`base::scan`], [`base::ring`], [`base::subject`], [`base::server_id`], [`base::work`] |
 //! | [`wire`] | the protocols of clients and servers, and what wraps them: bytes to values and back | [`wire::s2`], [`wire::websocket`], [`wire::jwt`], [`wire::tls`] |
 //! | [`config`] | options as plain values, their rules and defaults; the configuration file | |
 //! | [`host`] | what the machine must offer, and the remedy where it does not; log output | |

@@ -22,7 +22,7 @@ pub(crate) mod table;
 mod targets;
 mod trie;
 
-/// Whether two short byte strings, such as subjects and sids, are the same. For up to 16 bytes a few instructions,
+/// Whether two short byte strings, such as subjects and sids, are the same. For up to 32 bytes a few instructions,
 /// where a call of `memcmp` with a length that is not known beforehand costs several times as much.
 #[inline(always)]
 pub(crate) fn is_same(a: &[u8], b: &[u8]) -> bool {
@@ -33,12 +33,16 @@ pub(crate) fn is_same(a: &[u8], b: &[u8]) -> bool {
         8..=16 => a.first_chunk::<8>() == b.first_chunk() && a.last_chunk::<8>() == b.last_chunk(),
         4..8 => a.first_chunk::<4>() == b.first_chunk() && a.last_chunk::<4>() == b.last_chunk(),
         1 => a[0] == b[0],
-        _ => a == b,
+        17..=32 => a.last_chunk::<16>() == b.last_chunk() && a.first_chunk::<16>() == b.first_chunk(),
+        // Inboxes differ at their ends.
+        _ => a.last_chunk::<8>() == b.last_chunk() && a == b,
     }
 }
 
 #[cfg(test)]
 mod tests;
+
+use super::scan::find_byte;
 
 pub use index::Index;
 pub use matched::{Matches, QueueMatch};
@@ -188,16 +192,9 @@ impl<'a> Iterator for Tokens<'a> {
 
     fn next(&mut self) -> Option<&'a [u8]> {
         let rest = self.rest?;
-        match memchr::memchr(SEPARATOR, rest) {
-            Some(end) => {
-                self.rest = Some(&rest[end + 1..]);
-                Some(&rest[..end])
-            }
-            None => {
-                self.rest = None;
-                Some(rest)
-            }
-        }
+        let (token, after) = rest.split_at(find_byte(rest, 0, SEPARATOR));
+        self.rest = after.get(1..);
+        Some(token)
     }
 }
 
