@@ -65,7 +65,7 @@ const WIDE_TYPES: &[&str] = &[
     "storage Segments 23",
     "storage Stream 29",
     "storage StreamSlot 21",
-    "shard Account 26",
+    "shard Account 24",
     "shard Conn 46",
     "streaming Home 23",
     "jetstream ConsumerConfig 35",

@@ -9,3 +9,17 @@ pub(crate) fn append_parts<const N: usize>(out: &mut Vec<u8>, parts: [&[u8]; N])
         }
     }
 }
+
+/// Appends the first `bytes` of `source`. Where there is room it copies `N` and takes the rest back: a copy of a fixed length is a
+/// few instructions, and any other is a call.
+#[inline(always)]
+pub(crate) fn append_start<const N: usize>(out: &mut Vec<u8>, source: &[u8], bytes: usize) {
+    match source.first_chunk::<N>() {
+        Some(chunk) if bytes <= N && out.capacity() - out.len() >= N => {
+            let end = out.len() + bytes;
+            out.extend_from_slice(chunk);
+            out.truncate(end);
+        }
+        _ => out.extend_from_slice(&source[..bytes]),
+    }
+}

@@ -166,6 +166,12 @@ impl Thresholds {
         thresholds
     }
 
+    /// Up to here a queue has no effect on the sender. Only the service is paced.
+    #[inline]
+    pub(super) fn unhindered_bytes(&self, sender: Origin) -> usize {
+        if sender.purpose().is_some() { self.pace_bytes } else { self.gate_bytes }
+    }
+
     /// Connections are short of memory, or not.
     pub(super) fn set_tight(&mut self, is_tight: bool, max_pending: usize) {
         let (pace, gate) = (pace_bytes(max_pending), max_pending / 4 * 3);

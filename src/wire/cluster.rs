@@ -135,21 +135,16 @@ pub(crate) enum Step<'a> {
     More(More),
 }
 
-/// A whole message of the commonest form behind [`Dialect::beginning`], and how many bytes it takes.
+/// A whole message of the commonest form behind [`Dialect::beginning`], or the same with headers.
 #[inline(always)]
-pub(crate) fn parse_canonical<'a>(
-    buf: &'a [u8],
-    beginning: &[u8],
-    dialect: Dialect,
-) -> Option<(CanonicalPub<'a>, usize)> {
-    if !crate::base::subject::is_same(buf.get(..beginning.len())?, beginning) {
+pub(crate) fn parse_canonical<'a>(buf: &'a [u8], beginning: &[u8], dialect: Dialect) -> Option<CanonicalPub<'a>> {
+    let (letter, rest) = buf.get(..beginning.len())?.split_first()?;
+    let has_headers = *letter == b'H';
+    if !has_headers && *letter != beginning[0] || !crate::base::subject::is_same(rest, &beginning[1..]) {
         return None;
     }
-    let skipped = beginning.len() - b"PUB ".len();
-    let limits = Limits { control_line_max: LINE_BYTES_MAX / 2, payload_max: dialect.payload_max, headers: false };
-    let canonical = parse_canonical_arguments(&buf[skipped..], &limits)?;
-    let bytes = skipped + canonical.command_bytes();
-    Some((canonical, bytes))
+    let limits = Limits { control_line_max: LINE_BYTES_MAX / 2, payload_max: dialect.payload_max, headers: true };
+    parse_canonical_arguments(buf, beginning.len(), has_headers, &limits)
 }
 
 /// Parses one command at the start of `buf`.

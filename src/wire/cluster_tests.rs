@@ -105,11 +105,12 @@ fn what_is_not_whole_waits_and_what_is_wrong_is_refused() {
 proptest! {
     /// Whatever the hot path takes, the whole parser reads the same way.
     #[test]
-    fn the_short_cut_agrees(text in "RMSG A [a|+2]{1,3}( [a|+2\t]{0,2}){0,2} 2\r?\nhi\r\n") {
+    fn the_short_cut_agrees(text in "[RH]MSG A [a|+2]{1,3}( [a|+2\t]{0,2}){0,2}( [012])? 2\r?\nhi\r\n") {
         let whole = parse(text.as_bytes(), ROUTE);
-        if let Some((short, bytes)) = parse_canonical(text.as_bytes(), &ROUTE.beginning(b"A"), ROUTE) {
+        if let Some(short) = parse_canonical(text.as_bytes(), &ROUTE.beginning(b"A"), ROUTE) {
             let Ok(Step::Done(Command::Message(routed), used)) = whole else { panic!("{whole:?}") };
-            let expected = (short.subject(), short.reply(), Some(short.tail()), bytes);
+            let expected = (short.message.subject, short.message.reply(), Some(short.message.inline_tail()), short.command_bytes());
+            prop_assert_eq!(routed.header_bytes, short.message.header_bytes);
             prop_assert_eq!((routed.subject, routed.reply, routed.tail, used), expected);
         }
     }

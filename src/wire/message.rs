@@ -6,8 +6,6 @@
 
 use bytes::Bytes;
 
-use super::parser::CanonicalPub;
-
 /// Where the bytes behind the sid are.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tail<'a> {
@@ -41,6 +39,7 @@ pub(crate) struct Message<'a> {
 
 impl<'a> Message<'a> {
     /// The subject whose subscribers get it.
+    #[inline]
     #[must_use]
     pub(crate) fn destination(&self) -> &'a [u8] {
         if self.to.is_empty() { self.subject } else { self.to }
@@ -57,12 +56,14 @@ impl<'a> Message<'a> {
     }
 
     /// Reply subject; empty if there is none.
+    #[inline]
     #[must_use]
     pub(crate) fn reply(&self) -> &'a [u8] {
         if self.reply_bytes == 0 { &[] } else { &self.arguments()[1..=self.reply_bytes] }
     }
 
     /// ` [reply] sizes\r\n`
+    #[inline]
     #[must_use]
     pub(crate) fn arguments(&self) -> &'a [u8] {
         match self.tail {
@@ -72,6 +73,7 @@ impl<'a> Message<'a> {
     }
 
     /// Payload with headers, and CR LF.
+    #[inline]
     #[must_use]
     pub(crate) fn body(&self) -> &'a [u8] {
         match self.tail {
@@ -81,6 +83,7 @@ impl<'a> Message<'a> {
     }
 
     /// Payload bytes, headers included.
+    #[inline]
     #[must_use]
     pub(crate) fn size(&self) -> usize {
         let body = match self.tail {
@@ -100,39 +103,35 @@ impl<'a> Message<'a> {
         }
     }
 
-    fn verb(&self) -> &'static [u8] {
-        if self.header_bytes == 0 { b"MSG " } else { b"HMSG " }
+    /// The block of headers; empty if there is none.
+    #[inline]
+    pub(crate) fn headers(&self) -> &'a [u8] {
+        &self.body()[..self.header_bytes]
     }
 
     /// Bytes that [`Message::write`] appends.
     #[inline]
     #[must_use]
     pub(crate) fn written_bytes(&self, sid: &[u8]) -> usize {
-        self.verb().len() + self.subject.len() + 1 + sid.len() + self.inline_tail().len()
+        b"MSG ".len()
+            + usize::from(self.header_bytes != 0)
+            + self.subject.len()
+            + 1
+            + sid.len()
+            + self.inline_tail().len()
     }
 
     /// Appends the message as subscription `sid` gets it, all but a shared body.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write(&self, out: &mut Vec<u8>, sid: &[u8]) {
-        out.extend_from_slice(self.verb());
+        push_verb(out, self.header_bytes != 0);
         out.extend_from_slice(self.subject);
         out.push(b' ');
-        out.extend_from_slice(sid);
-        out.extend_from_slice(self.inline_tail());
-    }
-}
-
-impl<'a> From<&CanonicalPub<'a>> for Message<'a> {
-    #[inline(always)]
-    fn from(canonical: &CanonicalPub<'a>) -> Self {
-        Self {
-            subject: canonical.subject(),
-            to: b"",
-            reply_bytes: canonical.reply().len(),
-            header_bytes: 0,
-            argument_bytes: canonical.argument_bytes(),
-            tail: Tail::Joined(canonical.tail()),
+        match sid {
+            [digit] => out.push(*digit),
+            _ => out.extend_from_slice(sid),
         }
+        out.extend_from_slice(self.inline_tail());
     }
 }
 
@@ -155,6 +154,15 @@ impl<'a> Tail<'a> {
         buffer.extend_from_slice(body);
         (argument_bytes, Self::Joined(buffer))
     }
+}
+
+/// Writes what stands before the subject of a message for a client.
+#[inline(always)]
+pub(super) fn push_verb(out: &mut Vec<u8>, has_headers: bool) {
+    if has_headers {
+        out.push(b'H');
+    }
+    out.extend_from_slice(b"MSG ");
 }
 
 /// Writes ` [reply] [header size] size\r\n` behind `out`.

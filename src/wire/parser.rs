@@ -3,12 +3,14 @@
 //! The parser has no state of its own: [`parse`] looks at a buffer that begins at a command and either yields
 //! the command, asks for more bytes, or names the error. A command that is incomplete is parsed again from its
 //! first byte when more has arrived, so any split of the input gives the same commands as the whole input
-//! (property-tested below). A fast path recognises the canonical `PUB subject size\r\n`.
+//! (property-tested below). A fast path recognises the canonical `PUB` and `HPUB`, as client libraries write them.
 
 use std::ops::Range;
 
 use memchr::memchr;
 
+use super::message::{Message, Tail};
+use crate::base::scan::find_blank;
 use crate::base::subject::is_same;
 
 /// Limits that the parser enforces before it asks for more bytes.
@@ -132,11 +134,8 @@ pub enum ParseError {
 #[inline]
 pub fn parse<'a>(buf: &'a [u8], limits: &Limits) -> Result<Step<'a>, ParseError> {
     if let Some(canonical) = parse_canonical_pub(buf, limits) {
-        let used = canonical.bytes.len();
+        let used = canonical.command_bytes();
         return Ok(Step::Done(Command::Publish(canonical.into()), used));
-    }
-    if let Some((publish, used)) = parse_canonical_hpub(buf, limits) {
-        return Ok(Step::Done(Command::Publish(publish), used));
     }
     if buf.is_empty() {
         return Ok(Step::More(More::Line));
@@ -144,52 +143,22 @@ pub fn parse<'a>(buf: &'a [u8], limits: &Limits) -> Result<Step<'a>, ParseError>
     parse_slow(buf, limits)
 }
 
-/// A PUB that can be forwarded as it came: the usual publish, kept small for the hot path.
+/// A publish that can be forwarded as it came: the usual one, kept small for the hot path.
 #[derive(Clone, Copy, Debug)]
 pub struct CanonicalPub<'a> {
     /// The whole command.
     bytes: &'a [u8],
-    subject_end: usize,
-    reply_bytes: usize,
-    body_start: usize,
+    /// Its subject is not validated.
+    pub(crate) message: Message<'a>,
 }
 
 impl<'a> CanonicalPub<'a> {
-    /// Subject, not validated.
-    #[inline]
-    #[must_use]
-    pub(crate) fn subject(&self) -> &'a [u8] {
-        &self.bytes[4..self.subject_end]
-    }
-
-    /// Reply subject; empty if there is none.
-    #[inline]
-    #[must_use]
-    pub(crate) fn reply(&self) -> &'a [u8] {
-        if self.reply_bytes == 0 { &[] } else { &self.bytes[self.subject_end + 1..][..self.reply_bytes] }
-    }
-
-    /// ` [reply] size\r\n`, payload and CR LF.
-    #[inline]
-    #[must_use]
-    pub(crate) fn tail(&self) -> &'a [u8] {
-        &self.bytes[self.subject_end..]
-    }
-
-    /// Bytes of ` [reply] size\r\n`.
-    #[inline]
-    #[must_use]
-    pub(crate) fn argument_bytes(&self) -> usize {
-        self.body_start - self.subject_end
-    }
-
-    /// `PUB subject `, if it has no reply and `next` begins in the same way: a [burst](super::burst) may follow.
+    /// All before the size, if it has neither reply nor headers and `next` begins in the same way.
     #[inline(always)]
     pub(crate) fn lead_shared_with(&self, next: &[u8]) -> Option<&'a [u8]> {
-        let lead = &self.bytes[..=self.subject_end];
-        let start = next.get(..lead.len()).filter(|_| self.reply_bytes == 0)?;
-        // Subjects of one client mostly differ at their ends.
-        (start.last_chunk::<4>() == lead.last_chunk() && is_same(start, lead)).then_some(lead)
+        let lead = &self.bytes[..=self.bytes.len() - self.message.inline_tail().len()];
+        let start = next.get(..lead.len()).filter(|_| self.message.reply_bytes + self.message.header_bytes == 0)?;
+        is_same(start, lead).then_some(lead)
     }
 
     /// Bytes of the command.
@@ -202,145 +171,89 @@ impl<'a> CanonicalPub<'a> {
 
 impl<'a> From<CanonicalPub<'a>> for Publish<'a> {
     #[inline]
-    fn from(canonical: CanonicalPub<'a>) -> Self {
+    fn from(CanonicalPub { message, .. }: CanonicalPub<'a>) -> Self {
+        let mut sizes = message.arguments()[..message.argument_bytes - 2].rsplit(|byte| *byte == b' ');
+        let size_text = sizes.next().unwrap_or_default();
+        let header_text = if message.header_bytes == 0 { &[] } else { sizes.next().unwrap_or_default() };
         Self {
-            subject: canonical.subject(),
-            reply: canonical.reply(),
-            header_bytes: 0,
-            size_text: (&[], {
-                let reply = if canonical.reply_bytes == 0 { 0 } else { canonical.reply_bytes + 1 };
-                &canonical.bytes[canonical.subject_end + 1 + reply..canonical.body_start - 2]
-            }),
-            body: &canonical.bytes[canonical.body_start..],
-            tail: Some(canonical.tail()),
+            subject: message.subject,
+            reply: message.reply(),
+            header_bytes: message.header_bytes,
+            size_text: (header_text, size_text),
+            body: message.body(),
+            tail: Some(message.inline_tail()),
         }
     }
 }
 
-/// `PUB subject [reply] size\r\n` with single blanks and a payload that is already here. Anything else: `None`.
+/// `PUB subject [reply] size\r\n` or `HPUB subject [reply] header-size size\r\n`, with single blanks and a payload that is
+/// already here. Anything else: `None`.
 #[inline(always)]
 pub fn parse_canonical_pub<'a>(buf: &'a [u8], limits: &Limits) -> Option<CanonicalPub<'a>> {
-    if buf.len() < 12 || buf[..4] != *b"PUB " {
-        return None;
+    if buf.starts_with(b"PUB ") {
+        parse_canonical_arguments(buf, b"PUB ".len(), false, limits)
+    } else if buf.starts_with(b"HPUB ") && limits.headers {
+        parse_canonical_arguments(buf, b"HPUB ".len(), true, limits)
+    } else {
+        None
     }
-    parse_canonical_arguments(buf, limits)
 }
 
-/// The same, whatever the first four bytes are.
+/// The same, whatever stands before the subject at `start`.
 #[inline(always)]
-pub(super) fn parse_canonical_arguments<'a>(buf: &'a [u8], limits: &Limits) -> Option<CanonicalPub<'a>> {
-    let line_max = buf.len().min(limits.control_line_max + 4);
-    let mut at = argument_end(&buf[..line_max], 4);
-    if at >= line_max || buf[at] != b' ' || at == 4 {
-        return None;
-    }
-    let subject_end = at;
-    let mut reply_bytes = 0;
-    let mut size_start = at + 1;
-    let (mut size, mut digits) = leading_number(buf, size_start);
-    if digits < line_max && buf[digits] != b'\r' {
-        // Not a size: a reply, and the size behind it.
-        at = argument_end(&buf[..line_max], digits);
-        if at >= line_max || buf[at] != b' ' || at == size_start {
-            return None;
+pub(super) fn parse_canonical_arguments<'a>(
+    buf: &'a [u8],
+    start: usize,
+    has_headers: bool,
+    limits: &Limits,
+) -> Option<CanonicalPub<'a>> {
+    let line = &buf[..buf.len().min(start + limits.control_line_max + 2)];
+    let subject_end = argument_end(line, start)?;
+    // A reply may look like a size.
+    let (reply_bytes, (header_bytes, size, body_start)) = match sizes(line, subject_end + 1, has_headers) {
+        Some(sizes) => (0, sizes),
+        None => {
+            let reply_end = argument_end(line, subject_end + 1)?;
+            (reply_end - subject_end - 1, sizes(line, reply_end + 1, has_headers)?)
         }
-        reply_bytes = at - size_start;
-        size_start = at + 1;
-        (size, digits) = leading_number(buf, size_start);
-    }
-    let digit_count = digits - size_start;
-    let body_start = digits + 2;
-    if digit_count == 0 || digit_count > 9 || digits > limits.control_line_max + 4 || size > limits.payload_max {
-        return None;
-    }
-    let end = body_start + size + 2;
-    if buf.len() < end
-        || buf[digits] != b'\r'
-        || buf[digits + 1] != b'\n'
-        || buf[end - 2] != b'\r'
-        || buf[end - 1] != b'\n'
-    {
-        return None;
-    }
-    Some(CanonicalPub { bytes: &buf[..end], subject_end, reply_bytes, body_start })
-}
-
-/// `HPUB subject [reply] header-size size\r\n` with single blanks and a payload that is already here. Anything else:
-/// `None`.
-#[inline]
-fn parse_canonical_hpub<'a>(buf: &'a [u8], limits: &Limits) -> Option<(Publish<'a>, usize)> {
-    const VERB: &[u8] = b"HPUB ";
-    if !limits.headers || !buf.starts_with(VERB) {
-        return None;
-    }
-    let line_max = buf.len().min(limits.control_line_max + VERB.len());
-    // Where arguments begin and end.
-    let (mut args, mut count) = ([(0, 0); 4], 0);
-    let (mut start, mut at) = (VERB.len(), VERB.len());
-    while at < line_max {
-        let byte = buf[at];
-        if byte <= b' ' {
-            if at == start || count == args.len() {
-                return None;
-            }
-            args[count] = (start, at);
-            count += 1;
-            match byte {
-                b'\r' => break,
-                b' ' => start = at + 1,
-                _ => return None,
-            }
-        }
-        at += 1;
-    }
-    if count < 3 || at >= line_max || buf.get(at + 1) != Some(&b'\n') {
-        return None;
-    }
-    let [header_text, size_text] = [count - 2, count - 1].map(|nth| &buf[args[nth].0..args[nth].1]);
-    if header_text.len() > 9 || size_text.len() > 9 {
-        return None;
-    }
-    let (header_bytes, size) = (number(header_text)?, number(size_text)?);
-    let body_start = at + 2;
-    let end = body_start + size + 2;
-    if header_bytes == 0 || header_bytes > size || size > limits.payload_max || buf.get(end - 2..end) != Some(b"\r\n") {
-        return None;
-    }
-    let reply = if count == 4 { &buf[args[1].0..args[1].1] } else { &[] };
-    let publish = Publish {
-        subject: &buf[args[0].0..args[0].1],
-        reply,
-        header_bytes,
-        size_text: (header_text, size_text),
-        body: &buf[body_start..end],
-        tail: Some(&buf[args[0].1..end]),
     };
-    Some((publish, end))
+    let bytes = buf.get(..body_start + size + 2)?;
+    if size > limits.payload_max || has_headers && !(1..=size).contains(&header_bytes) || !bytes.ends_with(b"\r\n") {
+        return None;
+    }
+    let (subject, tail) = (&line[start..subject_end], Tail::Joined(&bytes[subject_end..]));
+    let argument_bytes = body_start - subject_end;
+    Some(CanonicalPub { bytes, message: Message { subject, to: b"", reply_bytes, header_bytes, argument_bytes, tail } })
 }
 
-/// Where the first blank or control character of a line is, from `at` on. Looks at eight bytes at a time: inboxes and the
-/// subjects of acknowledgements have 30 to 70.
+/// Where the blank is behind the argument at `start`.
 #[inline(always)]
-fn argument_end(line: &[u8], mut at: usize) -> usize {
-    const ONES: u64 = u64::from_le_bytes([1; 8]);
-    while let Some(word) = line.get(at..).and_then(<[u8]>::first_chunk) {
-        let word = u64::from_le_bytes(*word);
-        // Only a byte below `!` gains its highest bit by this subtraction, or one that comes after such a byte.
-        let ends = word.wrapping_sub(ONES * u64::from(b'!')) & !word & (ONES << 7);
-        if ends != 0 {
-            return at + ends.trailing_zeros() as usize / 8;
-        }
-        at += 8;
+fn argument_end(line: &[u8], start: usize) -> Option<usize> {
+    let end = find_blank(line, start);
+    (end > start && line.get(end) == Some(&b' ')).then_some(end)
+}
+
+/// `[header-size ]size\r\n` at `at`: the two sizes, and where the line has ended.
+#[inline(always)]
+fn sizes(line: &[u8], mut at: usize, has_headers: bool) -> Option<(usize, usize, usize)> {
+    let mut header_bytes = 0;
+    if has_headers {
+        (header_bytes, at) = size_before(line, at, b" ")?;
     }
-    while at < line.len() && line[at] > b' ' {
-        at += 1;
-    }
-    at
+    let (size, end) = size_before(line, at, b"\r\n")?;
+    Some((header_bytes, size, end))
+}
+
+/// One to nine digits at `start`, followed by `mark`: their value, and where the mark has ended.
+#[inline(always)]
+pub(super) fn size_before<const N: usize>(line: &[u8], start: usize, mark: &[u8; N]) -> Option<(usize, usize)> {
+    let (size, end) = leading_number(line, start);
+    ((1..=9).contains(&(end - start)) && line.get(end..)?.first_chunk() == Some(mark)).then_some((size, end + N))
 }
 
 /// The digits at `start` as a number (meaningless above nine digits), and where they end.
 #[inline(always)]
-pub(super) fn leading_number(buf: &[u8], start: usize) -> (usize, usize) {
+fn leading_number(buf: &[u8], start: usize) -> (usize, usize) {
     let mut number = 0usize;
     let mut at = start;
     while let Some(&byte) = buf.get(at) {

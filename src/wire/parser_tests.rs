@@ -161,6 +161,11 @@ fn input() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(piece, 0..12).prop_map(|pieces| pieces.concat())
 }
 
+/// With arguments that can be taken for each other, and lines around the limit.
+fn publish() -> impl Strategy<Value = Vec<u8>> {
+    "H?PUB (a|2|x{56,63})( [0-3r]{0,2}){0,2} 2\r\nhi\r\n".prop_map(String::into_bytes)
+}
+
 proptest! {
     /// However the input is split, the same commands come out, and the same error ends them.
     #[test]
@@ -174,14 +179,11 @@ proptest! {
 
     /// The fast paths for canonical publishes agree with the general one.
     #[test]
-    fn fast_and_general_path_agree(bytes in input()) {
+    fn fast_and_general_path_agree(bytes in prop_oneof![input(), publish()]) {
         if let Some(canonical) = parse_canonical_pub(&bytes, &LIMITS) {
             let used = canonical.command_bytes();
             let step = Step::Done(Command::Publish(canonical.into()), used);
             prop_assert_eq!(Ok(step), parse_slow(&bytes, &LIMITS));
-        }
-        if let Some((publish, used)) = parse_canonical_hpub(&bytes, &LIMITS) {
-            prop_assert_eq!(Ok(Step::Done(Command::Publish(publish), used)), parse_slow(&bytes, &LIMITS));
         }
     }
 
@@ -190,17 +192,6 @@ proptest! {
     fn any_bytes_are_survived(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(Step::Done(_, used)) = parse(&bytes, &LIMITS) {
             prop_assert!(used <= bytes.len());
-        }
-    }
-}
-
-#[test]
-fn an_argument_ends_at_the_first_blank_or_control_character() {
-    for (byte, filler) in (0..=255).flat_map(|byte| [b'!', 0x7f, 0x80, 0xff].map(|filler| (byte, filler))) {
-        for place in 1..20 {
-            let mut line = [filler; 20];
-            line[place] = byte;
-            assert_eq!(argument_end(&line, 1), if byte <= b' ' { place } else { 20 }, "{byte} among {filler}");
         }
     }
 }

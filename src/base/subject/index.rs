@@ -38,6 +38,8 @@ use super::{has_wildcard, is_valid_subscription};
 pub struct Index<T> {
     /// The subscribed subjects without wildcards.
     literals: Table<Keyed<Box<[u8]>, Subs<T>>>,
+    /// The [`length_bit`] of each of those since the table was last empty, which spares most other subjects their hash.
+    literal_lengths: u64,
     wildcards: Trie<T>,
     names: Table<Name>,
     len: usize,
@@ -59,6 +61,7 @@ impl<T: Copy + Eq + Hash> Index<T> {
     pub fn new() -> Self {
         Self {
             literals: Table::new(),
+            literal_lengths: 0,
             wildcards: Trie::new(),
             names: Table::new(),
             len: 0,
@@ -69,11 +72,12 @@ impl<T: Copy + Eq + Hash> Index<T> {
     /// Adds a subscription, if it is not there yet.
     pub fn insert(&mut self, pattern: &[u8], queue: Option<&[u8]>, target: T) {
         debug_assert!(is_valid_subscription(pattern), "validated where it was parsed");
-        let Self { literals, wildcards, names, hasher, .. } = self;
+        let Self { literals, literal_lengths, wildcards, names, hasher, .. } = self;
         let subs = if has_wildcard(pattern) {
             let place = wildcards.find_or_insert(pattern, hasher);
             wildcards.subs_mut(place)
         } else {
+            *literal_lengths |= length_bit(pattern);
             let hash = hash_of(pattern, hasher);
             let new = || Keyed { hash, key: pattern.into(), value: Subs::None };
             &mut literals.find_or_insert(hash, |literal| literal.is(hash, pattern), new).value
@@ -106,20 +110,26 @@ impl<T: Copy + Eq + Hash> Index<T> {
     /// Appends all matches of a published subject to `out`: plain targets, and by queue name the members. Groups of
     /// the same name on several matching patterns are one group, also across calls.
     pub fn matches(&self, subject: &[u8], out: &mut Matches<T>) {
-        self.walk(subject, |subs| subs.collect(out));
+        out.deciding_tokens = self.walk(subject, |subs| subs.collect(out)).max(out.deciding_tokens);
     }
 
     /// Calls `visit` for the target of each match of a published subject, in no particular order.
-    pub(crate) fn visit(&self, subject: &[u8], mut visit: impl FnMut(T)) {
-        self.walk(subject, |subs| subs.for_each(|_, target| visit(target)));
+    /// Returns [`Matches::deciding_tokens`].
+    pub(crate) fn visit(&self, subject: &[u8], mut visit: impl FnMut(T)) -> usize {
+        self.walk(subject, |subs| subs.for_each(|_, target| visit(target)))
     }
 
     /// As [`Index::matches`], without the subscriptions that have wildcards.
     pub(crate) fn literal_matches(&self, subject: &[u8], out: &mut Matches<T>) {
-        let hash = hash_of(subject, &self.hasher);
-        if let Some(literal) = self.literals.find(hash, |literal| literal.is(hash, subject)) {
-            literal.value.collect(out);
+        if let Some(subs) = self.literal(subject) {
+            subs.collect(out);
         }
+    }
+
+    /// Whether there are any of those.
+    #[inline(always)]
+    pub(crate) fn has_literal(&self, subject: &[u8]) -> bool {
+        self.literal(subject).is_some()
     }
 
     /// The number of subscriptions.
@@ -141,16 +151,21 @@ impl<T: Copy + Eq + Hash> Index<T> {
         self.wildcards.for_each(f);
     }
 
-    fn walk(&self, subject: &[u8], mut visit: impl FnMut(&Subs<T>)) {
-        // A subject with empty tokens equals no valid pattern, so it is not found here either. Nor is a published
-        // `*` or `>`: patterns with such tokens are not in this table.
-        if !self.literals.is_empty() {
-            let hash = hash_of(subject, &self.hasher);
-            if let Some(literal) = self.literals.find(hash, |literal| literal.is(hash, subject)) {
-                visit(&literal.value);
-            }
+    /// A subject with empty tokens equals no valid pattern, so it is not found. Nor is a published `*` or `>`: patterns with
+    /// such tokens are not in the table.
+    #[inline(always)]
+    fn literal(&self, subject: &[u8]) -> Option<&Subs<T>> {
+        if self.literal_lengths & length_bit(subject) == 0 {
+            return None;
         }
-        self.wildcards.walk(subject, &self.hasher, visit)
+        let hash = hash_of(subject, &self.hasher);
+        Some(&self.literals.find(hash, |literal| literal.is(hash, subject))?.value)
+    }
+
+    fn walk(&self, subject: &[u8], mut visit: impl FnMut(&Subs<T>)) -> usize {
+        let literal = self.literal(subject).inspect(|subs| visit(subs));
+        let deciding_tokens = self.wildcards.walk(subject, &self.hasher, visit);
+        if literal.is_some() { usize::MAX } else { deciding_tokens }
     }
 
     fn remove_literal(&mut self, pattern: &[u8], queue: Option<&[u8]>, target: T) -> Left {
@@ -161,6 +176,9 @@ impl<T: Copy + Eq + Hash> Index<T> {
         let left = literal.value.remove(queue, target);
         if literal.value.is_empty() {
             self.literals.remove(hash, |literal| literal.is(hash, pattern));
+            if self.literals.is_empty() {
+                self.literal_lengths = 0;
+            }
         }
         left
     }
@@ -199,6 +217,11 @@ impl<T> fmt::Debug for Index<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Index").field("len", &self.len).finish_non_exhaustive()
     }
+}
+
+#[inline(always)]
+fn length_bit(subject: &[u8]) -> u64 {
+    1 << (subject.len() % 64)
 }
 
 /// The shared copy of a queue name, for one more group.

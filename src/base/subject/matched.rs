@@ -19,6 +19,9 @@ pub struct Matches<T> {
     pub plain: Vec<T>,
     /// One entry per distinct queue name, never without members. To be read; [`Matches::clear`] empties it.
     pub(crate) queues: Vec<QueueMatch<T>>,
+    /// So many tokens at the start of the subject have decided. Any subject with these and equally many others has the same
+    /// matches, unless it is [subscribed to literally](super::Index::has_literal).
+    pub(crate) deciding_tokens: usize,
     /// Empty lists for the members of later groups.
     spare: Vec<Vec<T>>,
     /// Positions in `queues` by name, of the first `indexed` groups. Used only when there are many.
@@ -42,6 +45,7 @@ impl<T> Matches<T> {
         Self {
             plain: Vec::new(),
             queues: Vec::new(),
+            deciding_tokens: 0,
             spare: Vec::new(),
             by_name: HashTable::new(),
             indexed: 0,
@@ -52,6 +56,7 @@ impl<T> Matches<T> {
     /// Empties the result for the next match and keeps the memory.
     pub fn clear(&mut self) {
         self.plain.clear();
+        self.deciding_tokens = 0;
         self.spare.extend(self.queues.drain(..).map(|mut queue| {
             queue.members.clear();
             queue.members

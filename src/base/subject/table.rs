@@ -139,6 +139,7 @@ impl<V: Hashed> Loader<V> {
 }
 
 /// The hash of a key.
+#[inline]
 pub(crate) fn hash_of(bytes: &[u8], hasher: &RandomState) -> u64 {
     let mut state = hasher.build_hasher();
     state.write(bytes);

@@ -83,21 +83,22 @@ impl<T: Copy + Eq + Hash> Trie<T> {
         self.nodes.is_empty()
     }
 
-    /// Calls `visit` for all subscriptions that match `subject`, one pattern at a time.
-    pub(super) fn walk(&self, subject: &[u8], hasher: &RandomState, mut visit: impl FnMut(&Subs<T>)) {
+    /// Calls `visit` for all subscriptions that match `subject`, one pattern at a time. Returns
+    /// [`Matches::deciding_tokens`](super::Matches::deciding_tokens).
+    pub(super) fn walk(&self, subject: &[u8], hasher: &RandomState, mut visit: impl FnMut(&Subs<T>)) -> usize {
         if self.nodes.is_empty() {
-            return;
+            return 0;
         }
         let mut path: SmallVec<[Token<'_>; TOKENS_INLINE]> = SmallVec::new();
         for bytes in tokens(subject) {
             if bytes.is_empty() {
-                return;
+                return usize::MAX;
             }
             path.push(Token { bytes, hash: hash_of(bytes, hasher) });
         }
         // A branch to `*` waits here while the branch by name is followed: at most one per level.
         let mut waiting: SmallVec<[(NodeId, u32); TOKENS_INLINE]> = SmallVec::new();
-        let (mut id, mut depth) = (ROOT, 0_u32);
+        let (mut id, mut depth, mut deciding) = (ROOT, 0_u32, 0);
         loop {
             #[cfg(test)]
             VISITED.set(VISITED.get() + 1);
@@ -106,6 +107,9 @@ impl<T: Copy + Eq + Hash> Trie<T> {
                 Some(token) => {
                     visit(&node.rest);
                     depth += 1;
+                    if node.named_count > 0 {
+                        deciding = deciding.max(depth as usize);
+                    }
                     match (self.named(id, node, token), node.star) {
                         (Some(named), ROOT) => Some(named),
                         (Some(named), star) => {
@@ -121,7 +125,7 @@ impl<T: Copy + Eq + Hash> Trie<T> {
                     None
                 }
             };
-            let Some(branch) = next.map(|child| (child, depth)).or_else(|| waiting.pop()) else { return };
+            let Some(branch) = next.map(|child| (child, depth)).or_else(|| waiting.pop()) else { return deciding };
             (id, depth) = branch;
         }
     }

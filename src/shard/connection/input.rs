@@ -5,18 +5,18 @@
 use bytes::BytesMut;
 
 use super::admission::Admission;
-use super::commands::may_be_reserved;
 use super::conn::{Input, Stage};
 use super::stops::{GATED_PAUSE, Reading};
 use super::trace::shown;
 use crate::auth::PermissionsId;
 use crate::shard::io::{Io, Recv};
+use crate::shard::routing::account::Account;
 use crate::shard::routing::accounts::Accounts;
+use crate::shard::routing::burst::is_ordinary;
 use crate::shard::slots::ConnSlot;
 use crate::shard::{Local, Shard};
 use crate::wire::cluster;
 use crate::wire::errors::CloseReason;
-use crate::wire::message::Message;
 use crate::wire::parser::{Command, Limits, More, ParseError, Step, parse, parse_canonical_pub};
 
 /// Most bytes read from one connection in a turn: 16–64 KiB measured best.
@@ -247,14 +247,16 @@ impl Shard {
         while at < bytes.len() {
             if is_plain
                 && let Some(canonical) = parse_canonical_pub(&bytes[at..], &limits)
-                && !may_be_reserved(canonical.subject())
-                && !may_be_reserved(canonical.reply())
+                && let Account { samples, crosses, .. } = self.router.accounts[self.local.conns[slot].account]
+                && is_ordinary(&canonical.message, samples)
             {
                 at += canonical.command_bytes();
-                self.publish(io, slot, &Message::from(&canonical), rules);
+                self.publish(io, slot, &canonical.message, rules);
                 self.flush_if_large(io);
-                if let Some(lead) = canonical.lead_shared_with(&bytes[at..]) {
-                    at += self.publish_burst(io, slot, (lead, &bytes[at..]), &limits, rules);
+                if let rest @ [b'P' | b'H', ..] = &bytes[at..]
+                    && !crosses
+                {
+                    at += self.publish_burst(io, slot, (canonical.lead_shared_with(rest), rest), &limits, rules);
                 }
                 continue;
             }

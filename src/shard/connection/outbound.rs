@@ -82,7 +82,7 @@ impl Outbound {
     }
 
     /// Appends a message for subscription `sid`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write_message(&mut self, buffers: &mut Buffers, sid: &[u8], message: &Message<'_>) {
         self.write_with(buffers, message.written_bytes(sid), |out| message.write(out, sid));
         self.add_body(message);

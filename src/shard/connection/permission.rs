@@ -25,35 +25,21 @@ pub(crate) enum Permission {
 }
 
 impl Router {
-    /// The destinations of a message, if not those of the `last` one, or if the client's rules have to be asked. Their
-    /// verdict stays with the destinations, for the next message. `None` if the client may not publish, which it is
-    /// told.
-    #[inline(never)]
+    /// The destinations of a message of a client that is bound by `rules`. `None` if it may not publish, which it is told.
+    #[inline(always)]
     pub(crate) fn find_way(
         &mut self,
         local: &mut Local,
-        conn_slot: ConnSlot,
+        (slot, rules): (ConnSlot, PermissionsId),
         account: AccountNo,
         subject: &[u8],
-        rules: Option<PermissionsId>,
-        last: Option<Rc<Destinations>>,
     ) -> Option<Rc<Destinations>> {
-        let routing = &mut self.accounts[account];
-        // Rules are about the subject itself.
-        let known_as = if rules.is_none() { routing.common(subject) } else { subject };
-        let known = match last.or_else(|| routing.memoised_destinations(known_as)) {
-            Some(destinations) if destinations.is_open_to(rules) => return Some(destinations),
-            known => known,
-        };
-        let permission = if rules.is_some() { local.permission(conn_slot, subject) } else { Permission::Lasting };
-        if permission == Permission::Denied {
-            return None;
-        }
-        let destinations = known.unwrap_or_else(|| self.accounts[account].new_destinations(known_as));
-        if permission == Permission::Lasting {
-            destinations.open_to(rules);
-        }
-        Some(destinations)
+        let account = &mut self.accounts[account];
+        account.permitted(subject, rules).or_else(|| match local.permission(slot, subject) {
+            Permission::Denied => None,
+            Permission::Lasting => Some(account.permit(subject, rules)),
+            Permission::Once => Some(account.destinations(subject)),
+        })
     }
 }
 
@@ -66,7 +52,7 @@ impl Local {
             && self.config.access.account(account).mappings().is_none_or(|it| it.map(subject, &mut |_| 0).is_none())
     }
 
-    fn rules_allow(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> bool {
+    pub(crate) fn rules_allow(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> bool {
         let (conn, looks) = (&mut self.conns[conn_slot], &mut self.looks);
         let account = conn.account;
         let Some(permits) = &mut conn.permits else { return true };

@@ -25,8 +25,8 @@
 //! The items of a traced message stand between two marks, laid out like stalls without an origin: kind 8, whose first
 //! length is the place of the trace among those of the batch, and kind 9.
 //!
-//! A burst is of kind 7, with account and origin. Its five lengths are the bytes of its subject, 0, the bytes of its
-//! payloads, of its table of tails and of its commands; then the table, and the commands unless they are shared.
+//! A burst is of kind 7, with flags, account and origin. Its last three lengths are the bytes of what follows: the address of a
+//! neighbour if it is for one, its table, and its commands unless they are shared.
 //!
 //! A run of deliveries is of kind 10, with account and origin. Its first and last lengths are the bytes of its destination
 //! and of its records, which follow.
@@ -41,7 +41,7 @@ use bytes::Bytes;
 use crate::auth::AccountNo;
 use crate::auth::rights::permissions::Permissions;
 use crate::shard::links::masks::ShardMask;
-use crate::shard::neighbours::descriptor::Holder;
+use crate::shard::neighbours::descriptor::{Address, Holder};
 use crate::shard::routing::traced::Scope;
 /// Where a message was published.
 pub(crate) use crate::shard::service::Source as Origin;
@@ -161,13 +161,22 @@ impl MessageFlags {
     }
 }
 
+/// Who gets a burst on the receiving shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BurstTarget {
+    /// The plain ones. With `wants_503`, requests are treated as [`NoTakersReply::FromOne`] says.
+    Subscriptions { wants_503: bool },
+    /// Another server.
+    Neighbour(Address),
+}
+
 /// An item as the receiver sees it.
 #[derive(Debug)]
 pub(crate) enum BatchItem<'a> {
     /// Deliver this.
     Message { account: AccountNo, origin: Origin, flags: MessageFlags, queues: QueueNames<'a>, message: Message<'a> },
-    /// Deliver these to plain subscriptions.
-    Burst { account: AccountNo, origin: Origin, burst: Burst<'a> },
+    /// Deliver these.
+    Burst { account: AccountNo, origin: Origin, target: BurstTarget, burst: Burst<'a> },
     /// Nobody took the request.
     NoResponders { account: AccountNo, origin: Origin, subject: &'a [u8], reply: &'a [u8] },
     /// Deliver these messages of a service to plain subscriptions.
@@ -381,12 +390,24 @@ impl Batch {
         }
     }
 
-    /// Adds a burst for plain subscriptions; `block` has its commands too if they are to be shared.
-    pub(crate) fn push_burst(&mut self, account: AccountNo, origin: Origin, burst: &Burst<'_>, block: Option<&Bytes>) {
-        let (flags, tails) = (if block.is_some() { SHARED } else { 0 }, burst.tails.as_flattened());
-        let lengths = [burst.subject_bytes, 0, burst.payload_bytes, tails.len(), burst.commands.len()];
+    /// Adds a burst; `block` has its commands too if they are to be shared.
+    pub(crate) fn push_burst(
+        &mut self,
+        account: AccountNo,
+        origin: Origin,
+        target: BurstTarget,
+        burst: &Burst<'_>,
+        block: Option<&Bytes>,
+    ) {
+        let (flags, address) = match &target {
+            BurstTarget::Subscriptions { wants_503 } => (if *wants_503 { WANTS_503 } else { 0 }, &[][..]),
+            BurstTarget::Neighbour(address) => (0, address.bytes()),
+        };
+        let flags = flags | if block.is_some() { SHARED } else { 0 };
+        let lengths = [0, 0, address.len(), burst.table_bytes(), burst.commands.len()];
         Header { kind: 7, flags, queues: 0, account, origin, lengths }.write(&mut self.bytes);
-        self.bytes.extend_from_slice(tails);
+        self.bytes.extend_from_slice(address);
+        burst.write_table(&mut self.bytes);
         self.push_body(burst.commands, block);
     }
 
@@ -560,10 +581,11 @@ impl<'a> Iterator for Items<'a> {
             5 => BatchItem::Relay { origin, said: self.take_body(header.flags, body_bytes) },
             6 => BatchItem::Signal(self.batch.signals[number(self.take(8)) as usize]),
             7 => {
-                let (tails, commands) =
-                    (self.take(argument_bytes).as_chunks().0, self.take_body(header.flags, body_bytes));
-                let burst = Burst { commands, subject_bytes, tails, payload_bytes: header_bytes };
-                BatchItem::Burst { account, origin, burst }
+                let [.., address_bytes, table_bytes, command_bytes] = header.lengths;
+                let here = BurstTarget::Subscriptions { wants_503: header.flags & WANTS_503 != 0 };
+                let target = Address::read(self.take(address_bytes)).map_or(here, BurstTarget::Neighbour);
+                let burst = Burst::read(self.take(table_bytes), self.take_body(header.flags, command_bytes));
+                BatchItem::Burst { account, origin, target, burst }
             }
             8 => BatchItem::TraceBegins(&self.batch.scopes[subject_bytes]),
             9 => BatchItem::TraceEnds,

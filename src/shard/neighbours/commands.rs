@@ -14,7 +14,9 @@ use crate::shard::connection::conn::Input;
 use crate::shard::connection::trace;
 use crate::shard::io::Io;
 use crate::shard::links::batch::Origin;
+use crate::shard::routing::account::Account;
 use crate::shard::routing::accounts::Accounts;
+use crate::shard::routing::burst::{BurstSender, is_ordinary};
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Owned};
 use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::routing::system_requests::{is_of_system_user, is_system_only};
@@ -25,6 +27,7 @@ use crate::shard::service::purpose::depends_on_cluster;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Flow;
 use crate::shard::{Local, Shard};
+use crate::wire::burst::{Burst, Shapes};
 use crate::wire::cluster::{ACKS, Command, ModeSwitch, Routed, Step, parse, parse_canonical, split_shown_subject};
 use crate::wire::errors::{CloseReason, Quoted, Violation};
 use crate::wire::message::{Message, Tail};
@@ -43,7 +46,9 @@ impl Shard {
                 Ok(Step::Done(command, used)) => {
                     self.obey_neighbour(io, slot, &command, &bytes[at..], None);
                     at += used;
-                    if let Command::Message(Routed { tail: Some(_), header_bytes: 0, .. }) = command {
+                    if let Command::Message(Routed { tail: Some(_), .. }) = command
+                        && at < bytes.len()
+                    {
                         at += self.run_canonical(io, slot, &bytes[at..]);
                     }
                 }
@@ -54,8 +59,7 @@ impl Shard {
         bytes.len()
     }
 
-    /// The hot path: messages of the same account as the last one, without headers or queue groups. Gives how many
-    /// bytes they took.
+    /// The hot path: messages of the same account as the last one, without queue groups. Gives how many bytes they took.
     fn run_canonical<I: Io>(&mut self, io: &mut I, slot: ConnSlot, bytes: &[u8]) -> usize {
         let traces = self.local.tracer.observes;
         let neighbour = self.local.neighbour(slot);
@@ -65,15 +69,50 @@ impl Shard {
             return 0;
         }
         let provenance = provenance_of(&descriptor);
+        let Account { samples, crosses, .. } = self.router.accounts[account];
         let mut at = 0;
-        while let Some((canonical, used)) = parse_canonical(&bytes[at..], &beginning, dialect)
-            && !may_be_reserved(canonical.reply())
+        while let Some(canonical) = parse_canonical(&bytes[at..], &beginning, dialect)
+            && let message = &canonical.message
+            && (message.header_bytes == 0 && !may_be_reserved(message.reply()) || is_only_routed(message, samples))
         {
-            at += used;
-            self.publish_of_neighbour(io, slot, account, &Message::from(&canonical), &provenance);
+            at += canonical.command_bytes();
+            self.publish_of_neighbour(io, slot, account, message, &provenance);
             self.flush_if_large(io);
+            // Each message of a leafnode is checked, and may be mapped.
+            if crosses || descriptor.side.is_leaf() || !is_ordinary(message, samples) {
+                continue;
+            }
+            let mut shapes = Shapes::new();
+            let burst = Burst::gather(&bytes[at..], b"", &mut shapes, |rest| {
+                let canonical = parse_canonical(rest, &beginning, dialect)?;
+                is_only_routed(&canonical.message, samples).then_some((canonical.message, canonical.command_bytes()))
+            });
+            if let Some(burst) = burst {
+                at += burst.commands.len();
+                let publisher =
+                    self.count_of_neighbour(slot, account, &provenance, burst.count(), burst.totals.payload_bytes);
+                self.route_burst(io, &BurstSender::server(account, publisher, &provenance), &burst);
+            }
         }
         at
+    }
+
+    /// Counts messages with so many bytes of payload in all; gives their sender as deliveries need it.
+    #[inline(always)]
+    fn count_of_neighbour(
+        &mut self,
+        slot: ConnSlot,
+        account: AccountNo,
+        provenance: &Provenance<'_>,
+        count: usize,
+        bytes: usize,
+    ) -> Publisher {
+        self.local.conns[slot].count_publishes(&mut self.local.counters, count, bytes, self.local.now);
+        let flow = Flow { in_msgs: count as u64, in_bytes: bytes as u64, ..Flow::default() };
+        self.router.ledger.carry(provenance.from, account, flow);
+        let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
+        let origin = Origin { shard: self.router.siblings.shard(), conn, cid: provenance.id };
+        Publisher { origin, here: Some(slot), echo: true }
     }
 
     /// Executes the command that `text` begins with. `block` is what it borrows from, if that can be shared.
@@ -216,12 +255,7 @@ impl Shard {
         message: &Message<'_>,
         provenance: &Provenance<'_>,
     ) {
-        self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.local.now);
-        let flow = Flow { in_msgs: 1, in_bytes: message.size() as u64, ..Flow::default() };
-        self.router.ledger.carry(provenance.from, account, flow);
-        let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
-        let origin = Origin { shard: self.router.siblings.shard(), conn, cid: provenance.id };
-        let publisher = Publisher { origin, here: Some(slot), echo: true };
+        let publisher = self.count_of_neighbour(slot, account, provenance, 1, message.size());
         let subject = without_prefix(message.destination());
         // Like a client, the other end of a leafnode connection is not trusted, and knows no mappings of this server.
         let is_leaf = provenance.from.is_leaf();
@@ -298,6 +332,12 @@ impl Local {
         }
         may
     }
+}
+
+/// Whether a message is ordinary, and no status: that may end a [pull request](super::forwarded_pulls).
+#[inline(always)]
+fn is_only_routed(message: &Message<'_>, samples: bool) -> bool {
+    is_ordinary(message, samples) && (message.header_bytes == 0 || !message.headers().starts_with(b"NATS/1.0 "))
 }
 
 /// Of a message for no queue group.

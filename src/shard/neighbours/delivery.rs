@@ -4,21 +4,28 @@
 //! belongs to another shard, the message goes there in a ring item whose list of names is an *itinerary*: the origin,
 //! the prefix of the reply subject, and then each connection's [`Address`] followed by its groups.
 
+use std::sync::Arc;
+
 use smallvec::SmallVec;
 
-use super::descriptor::{Address, NeighbourDescriptor, Provenance, Side, Stake};
+use super::descriptor::{Address, Holder, NeighbourDescriptor, Provenance, Side, Stake};
 use super::log_oversized;
 use super::received_interest::is_optimistic;
 use super::rerouting::is_refuser;
-use crate::shard::links::batch::{MessageFlags, QueueNames};
+use crate::auth::AccountNo;
+use crate::shard::connection::buffers::Buffers;
+use crate::shard::connection::outbound::Outbound;
+use crate::shard::links::batch::{BurstTarget, MessageFlags, QueueNames};
 use crate::shard::links::masks::SiblingPos;
 use crate::shard::routing::account::remote::RemoteInterest;
-use crate::shard::routing::deliver::{Transit, without_headers};
+use crate::shard::routing::deliver::{Publisher, Transit, without_headers};
 use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{Purpose, is_pull, may_leave};
+use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Flow;
 use crate::shard::{Local, Router};
+use crate::wire::burst::Burst;
 use crate::wire::cluster::{Envelope, LINE_BYTES_MAX};
 
 /// A connection to another server is cut off where so many times `max_pending` wait for it.
@@ -203,11 +210,7 @@ impl Router {
             self.neighbours.pulls.add(local.now, &neighbour.descriptor, account, message);
         }
         let pending = conn.out.pending();
-        if std::mem::replace(&mut neighbour.purpose_told, purpose) != purpose {
-            for part in [b"PURPOSE ".as_slice(), purpose.map(Purpose::name).unwrap_or_default(), b"\r\n"] {
-                conn.out.write(&mut local.buffers, part);
-            }
-        }
+        tell_purpose(&mut neighbour.purpose_told, purpose, &mut conn.out, &mut local.buffers);
         if message.header_bytes == 0 || conn.options.headers {
             conn.out.write_routed(&mut local.buffers, dialect, name, &envelope, message);
         } else {
@@ -217,12 +220,108 @@ impl Router {
         let flow = Flow { out_msgs: 1, out_bytes: message.size() as u64, ..Flow::default() };
         self.ledger.carry(neighbour.descriptor.side, account, flow);
         conn.count_deliveries(&mut local.counters, 1, message.size());
-        local.due.write(slot, conn);
-        let pending_now = conn.out.pending();
-        if pending_now >> local.thresholds.neighbour_flush_shift != pending >> local.thresholds.neighbour_flush_shift {
-            local.due.large.push(slot);
-        }
+        local.note_routed(slot, pending);
         local.gate(slot, pending, publisher);
+    }
+
+    /// Sends a burst that was published on this server, and may leave it, to the neighbours of `holders`.
+    pub(crate) fn send_burst(
+        &mut self,
+        local: &mut Local,
+        holders: &[Arc<Holder>],
+        account: AccountNo,
+        publisher: &Publisher,
+        burst: &Burst<'_>,
+    ) {
+        let mut last = None;
+        for holder in holders.iter().filter(|holder| Provenance::OWN.may_reach(holder)) {
+            let to = holder.descriptor.address;
+            if last.replace(to) == Some(to) {
+                continue;
+            }
+            if let Some(pos) = self.siblings.find(holder.descriptor.shard) {
+                self.feed(local, publisher, pos.into());
+                self.siblings.open(pos).push_burst(account, publisher.origin, BurstTarget::Neighbour(to), burst, None);
+            } else {
+                self.write_burst(local, to, account, publisher, burst);
+            }
+        }
+    }
+
+    /// The same for one neighbour of this shard.
+    pub(crate) fn write_burst(
+        &mut self,
+        local: &mut Local,
+        to: Address,
+        account: AccountNo,
+        publisher: &Publisher,
+        burst: &Burst<'_>,
+    ) {
+        if !broken(Rule::RequestBeforeInterest) {
+            self.neighbours.tell_news(local, &mut self.accounts, account);
+        }
+        if local.tracer.observes || !burst.to.is_empty() || !self.write_whole(local, to, account, publisher, burst) {
+            for message in burst.messages() {
+                self.write_to_neighbour(local, to, Transit::own(account, publisher, &message), Envelope::default());
+            }
+        }
+    }
+
+    /// `false` if nothing has happened, since [`Router::write_to_neighbour`] has to look at each message.
+    fn write_whole(
+        &mut self,
+        local: &mut Local,
+        to: Address,
+        account: AccountNo,
+        publisher: &Publisher,
+        burst: &Burst<'_>,
+    ) -> bool {
+        let (slot, name, origin) = (to.slot(), self.accounts[account].name.as_bytes(), publisher.origin);
+        let conn = local.conns.get_mut(slot).filter(|conn| conn.cid == to.id() && conn.closing.is_none());
+        let Some(conn) = conn.filter(|_| !name.is_empty()) else { return false };
+        let Some(neighbour) = conn.neighbour.as_deref_mut() else { return false };
+        let purpose = origin.purpose_in_cluster().filter(|_| neighbour.dialect.has_purposes);
+        let (beginning, side) = (neighbour.dialect.beginning(name), neighbour.descriptor.side);
+        let (pending, bytes) = (conn.out.pending(), burst.routed_bytes(&beginning));
+        // Those of a client ask for no trace, but stored ones may.
+        let passes_headers = conn.options.headers && purpose == origin.purpose();
+        if side == Side::Gateway
+            || burst.totals.with_headers > 0 && !passes_headers
+            || bytes > LINE_BYTES_MAX / 2
+            || pending + bytes > local.thresholds.unhindered_bytes(origin)
+        {
+            return false;
+        }
+        tell_purpose(&mut neighbour.purpose_told, purpose, &mut conn.out, &mut local.buffers);
+        conn.out.write_with(&mut local.buffers, bytes, |out| burst.write_routed(out, &beginning));
+        let flow =
+            Flow { out_msgs: burst.count() as u64, out_bytes: burst.totals.payload_bytes as u64, ..Flow::default() };
+        self.ledger.carry(side, account, flow);
+        conn.count_deliveries(&mut local.counters, burst.count(), burst.totals.payload_bytes);
+        local.note_routed(slot, pending);
+        true
+    }
+}
+
+impl Local {
+    /// Has a neighbour written to, for which `pending` bytes were queued before its last messages.
+    #[inline(always)]
+    fn note_routed(&mut self, slot: ConnSlot, pending: usize) {
+        let (conn, shift) = (&mut self.conns[slot], self.thresholds.neighbour_flush_shift);
+        self.due.write(slot, conn);
+        if conn.out.pending() >> shift != pending >> shift {
+            self.due.large.push(slot);
+        }
+    }
+}
+
+/// Says why the next messages are sent, unless that is what was `told` last.
+#[inline(always)]
+fn tell_purpose(told: &mut Option<Purpose>, purpose: Option<Purpose>, out: &mut Outbound, buffers: &mut Buffers) {
+    if std::mem::replace(told, purpose) != purpose {
+        for part in [b"PURPOSE ".as_slice(), purpose.map(Purpose::name).unwrap_or_default(), b"\r\n"] {
+            out.write(buffers, part);
+        }
     }
 }
 

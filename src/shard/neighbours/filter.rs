@@ -30,6 +30,12 @@ impl Filter {
         self.lets_ordinary && !subject.starts_with(b"$") || self.allow.iter().all(has) && !has(&self.deny)
     }
 
+    /// Whether all messages are known to pass whose subjects begin with these tokens.
+    pub(crate) fn lets_all_under(&self, stem: &[u8]) -> bool {
+        // Rules apply to what follows the prefix of a gateway.
+        self.lets_ordinary && (!matches!(stem, [b'$', ..] | [b'_', b'G', ..]) || self.patterns().next().is_none())
+    }
+
     /// Whether interest in a pattern passes. It has to be within what is allowed, unless it `may_be_wider`.
     pub(crate) fn lets_interest(&self, pattern: &[u8], queue: Option<&[u8]>, may_be_wider: bool) -> bool {
         let has = |rules: &PatternMap<SubjectRule>, fits: fn(&[u8], &[u8]) -> bool| {

@@ -3,10 +3,15 @@
 //! Own subscriptions and the interest of other shards stand in the same index, so one look-up gives a message's
 //! whole [`Destinations`]. Those are memoised per literal subject. A SUB or UNSUB of a literal subject touches only
 //! that subject's entry; one with wildcards moves the account's generation on, which voids all entries lazily.
+//!
+//! Subjects with one [`stem`] need no entry each. They are served by the destinations that were looked up last, or by those of
+//! their *stand-in*: the subject with `*` as its last token, which nobody can subscribe to by name.
 
 mod filtered_members;
 mod interest_index;
+mod memo;
 pub(crate) mod remote;
+mod stem;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -32,7 +37,9 @@ use super::tally::{InterestChange, Tally, join_key, split_key};
 use crate::shard::neighbours::descriptor::{Holder, Provenance, Stake};
 use filtered_members::FilteredMembers;
 use interest_index::InterestIndex;
+use memo::DestinationMemo;
 use remote::{JournalEntry, Journalled, RemoteInterest};
+use stem::Stem;
 
 /// A receiver of the messages of a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -49,23 +56,48 @@ pub(crate) enum Target {
 #[derive(Debug, Default)]
 pub(crate) struct Destinations {
     generation: u64,
+    /// In place, like `plain`: among many subjects each pointer to follow is a cache miss.
+    subject: SmallVec<[u8; 32]>,
+    /// If they are also those of the subjects that share it, and that nobody has subscribed to literally.
+    stem: Option<Stem>,
     /// Plain subscriptions of this shard.
-    pub(crate) plain: Vec<SubSlot>,
+    pub(crate) plain: SmallVec<[SubSlot; 4]>,
     /// Siblings with plain subscriptions.
     pub(crate) siblings: SiblingMask,
     /// One entry per queue group name.
-    pub(crate) queues: SmallVec<[QueueMembers; 1]>,
+    pub(crate) queues: Vec<QueueMembers>,
     /// Other servers; `None` if nobody there wants it.
     pub(crate) remote: Option<Box<RemoteInterest>>,
-    /// The rules that allowed a publish here last: the next one under the same rules needs no other look-up.
+    /// The rules that allowed a publish to `subject` last: the next one under the same rules needs no other look-up.
     permitted: Cell<Option<PermissionsId>>,
 }
 
 impl Destinations {
-    /// Whether a client that is bound by `rules`, if by any, is known to be allowed to publish here.
     #[inline(always)]
-    pub(crate) fn is_open_to(&self, rules: Option<PermissionsId>) -> bool {
-        rules.is_none() || self.permitted.get() == rules || broken(Rule::VerdictsOfOthers)
+    fn is_of(&self, subject: &[u8]) -> bool {
+        subject::is_same(&self.subject, subject)
+    }
+
+    /// Whether all of them get each message, with nothing to choose.
+    #[inline]
+    pub(crate) fn are_plain(&self) -> bool {
+        self.queues.is_empty() && self.remote.as_ref().is_none_or(|it| it.groups.is_empty() && it.way_back.is_none())
+    }
+
+    /// The other servers with plain subscriptions.
+    #[inline]
+    pub(crate) fn holders(&self) -> &[Arc<Holder>] {
+        self.remote.as_ref().map_or(&[], |remote| &remote.plain)
+    }
+
+    /// Whether both are plain, and name the same receivers.
+    #[inline(always)]
+    pub(crate) fn are_like(&self, other: &Self) -> bool {
+        self.plain == other.plain
+            && self.siblings == other.siblings
+            && self.are_plain()
+            && other.are_plain()
+            && self.holders().iter().map(Arc::as_ptr).eq(other.holders().iter().map(Arc::as_ptr))
     }
 
     /// Whether nobody wants messages of the subject.
@@ -100,11 +132,6 @@ impl Destinations {
     /// The members of a group on this server, if it has any.
     pub(crate) fn queue(&self, name: &[u8]) -> Option<&QueueMembers> {
         self.queues.iter().find(|queue| *queue.name == *name)
-    }
-
-    /// The rules allow to publish here, whenever.
-    pub(crate) fn open_to(&self, rules: Option<PermissionsId>) {
-        self.permitted.set(rules);
     }
 }
 
@@ -154,10 +181,7 @@ pub(crate) struct Account {
     number: AccountNo,
     changed: Rc<ChangedAccounts>,
     index: InterestIndex,
-    generation: u64,
     memo: DestinationMemo,
-    /// The destinations looked up last, good while nothing has changed since.
-    last: Option<(Box<[u8]>, Rc<Destinations>)>,
     matches: Matches<Target>,
     /// Own interest, as the other shards are told it; empty if there are none.
     interest: Tally,
@@ -194,6 +218,13 @@ const ACK_TOKENS: usize = 7;
 #[inline]
 fn behind_acks(subject: &[u8]) -> Option<&[u8]> {
     subject.strip_prefix(&ACKS[..ACKS.len() - 1])
+}
+
+/// Bytes behind the consumer in what follows `$JS.ACK.`; 0 unless that has the usual form.
+fn ack_number_bytes(rest: &[u8]) -> usize {
+    let mut tokens = subject::tokens(rest);
+    let name_bytes: usize = tokens.by_ref().take(2).map(<[u8]>::len).sum();
+    if tokens.count() == ACK_TOKENS - 2 { rest.len() - name_bytes - 1 } else { 0 }
 }
 
 /// Whether a subscription gets some of the [`ACKS`] and not others.
@@ -243,7 +274,7 @@ impl Watched {
 impl Account {
     /// The first account of a shard, without a name.
     pub(super) fn new(has_siblings: bool) -> Self {
-        Self { generation: 1, has_siblings, ..Self::default() }
+        Self { has_siblings, ..Self::default() }
     }
 
     /// Another one of the same shard.
@@ -258,7 +289,7 @@ impl Account {
         (self.name, self.crosses, self.maps) = ((&*facts.name).into(), facts.crosses(), facts.mappings().is_some());
         self.samples = facts.crossings.as_ref().is_some_and(|crossings| crossings.trace.is_some());
         if !facts.is_configured() {
-            (self.memo, self.last, self.matches) = Default::default();
+            (self.memo, self.matches) = Default::default();
         }
     }
 
@@ -300,23 +331,53 @@ impl Account {
     /// Where a message on `subject` goes.
     #[inline]
     pub(crate) fn destinations(&mut self, subject: &[u8]) -> Rc<Destinations> {
-        match self.last_destinations(subject) {
-            Some(destinations) => destinations.clone(),
-            None => self.look_up(subject),
+        let subject = self.common(subject);
+        match &self.memo.last {
+            Some(last) if self.covers(last, subject) => last.clone(),
+            _ => self.look_up(subject),
         }
+    }
+
+    /// Destinations stay good while this stays the same.
+    #[inline]
+    pub(crate) fn changes(&self) -> u64 {
+        self.memo.changes
+    }
+
+    /// Whether destinations, since whose look-up no interest has changed, are known to be those of `subject`.
+    #[inline(always)]
+    pub(crate) fn covers(&self, destinations: &Destinations, subject: &[u8]) -> bool {
+        destinations.is_of(subject) || self.shares_stem(destinations, subject)
+    }
+
+    #[inline(always)]
+    fn shares_stem(&self, destinations: &Destinations, subject: &[u8]) -> bool {
+        let Some(stem) = destinations.stem else { return false };
+        stem.is_shared(&destinations.subject, subject) && !self.index.has_literal(subject)
+    }
+
+    /// The destinations of `subject`, if `rules` are known to allow a publish there.
+    #[inline(always)]
+    pub(crate) fn permitted(&mut self, subject: &[u8], rules: PermissionsId) -> Option<Rc<Destinations>> {
+        self.known(subject).filter(|it| it.permitted.get() == Some(rules) || broken(Rule::VerdictsOfOthers))
+    }
+
+    /// The destinations of `subject`, to which `rules` allow to publish, whenever.
+    pub(crate) fn permit(&mut self, subject: &[u8], rules: PermissionsId) -> Rc<Destinations> {
+        let destinations = self.known(subject).unwrap_or_else(|| self.look_up_unknown(subject));
+        // Rules may tell subjects apart that subscriptions do not.
+        if destinations.is_of(subject) {
+            destinations.permitted.set(Some(rules));
+        }
+        destinations
     }
 
     /// The subject under which destinations are known: one for all acknowledgements of JetStream, unless somebody
     /// chooses among them, and one for each consumer while they are chosen by stream only.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn common<'a>(&self, subject: &'a [u8]) -> &'a [u8] {
         let Some(rest) = behind_acks(subject).filter(|_| self.choosy == 0) else { return subject };
-        if self.by_stream == 0 {
-            return ANY_ACK;
-        }
-        let mut dots = memchr::memchr_iter(b'.', rest);
-        let consumer_end = dots.nth(1).filter(|_| dots.count() == ACK_TOKENS - 3);
-        consumer_end.map_or(subject, |end| &subject[..subject.len() - rest.len() + end])
+        if self.by_stream == 0 { ANY_ACK } else { &subject[..subject.len() - ack_number_bytes(rest)] }
     }
 
     /// Counts a subscription that has come or gone, if it chooses among acknowledgements.
@@ -330,48 +391,69 @@ impl Account {
         }
     }
 
-    fn look_up(&mut self, subject: &[u8]) -> Rc<Destinations> {
-        let subject = self.common(subject);
-        match self.memoised_destinations(subject) {
-            Some(destinations) => destinations,
-            None => self.new_destinations(subject),
-        }
-    }
-
-    /// The destinations that were looked up last, if they are those of `subject`.
-    #[inline(always)]
-    pub(crate) fn last_destinations(&self, subject: &[u8]) -> Option<&Rc<Destinations>> {
-        self.last.as_ref().filter(|(last, _)| subject::is_same(last, subject)).map(|(_, destinations)| destinations)
-    }
-
-    /// The destinations of `subject` if they are in the memo.
-    #[inline(always)]
-    pub(crate) fn memoised_destinations(&mut self, subject: &[u8]) -> Option<Rc<Destinations>> {
-        let destinations = self.memo.get(subject, self.generation)?;
-        self.usage.hits += 1;
-        self.note_last(subject, &destinations);
-        Some(destinations)
-    }
-
-    #[inline]
-    fn note_last(&mut self, subject: &[u8], destinations: &Rc<Destinations>) {
-        match &mut self.last {
-            Some((last, known)) if last.len() == subject.len() => {
-                last.copy_from_slice(subject);
-                *known = destinations.clone();
-            }
-            last => *last = Some((subject.into(), destinations.clone())),
-        }
-    }
-
-    /// Where a message on `subject` goes; to be called if that is not in the memo.
+    /// [`Account::destinations`] of a [common](Account::common) subject that the last ones do not cover.
     #[inline(never)]
-    pub(crate) fn new_destinations(&mut self, subject: &[u8]) -> Rc<Destinations> {
+    pub(crate) fn look_up(&mut self, subject: &[u8]) -> Rc<Destinations> {
+        self.memoised(subject).unwrap_or_else(|| self.look_up_unknown(subject))
+    }
+
+    /// The destinations that were made for this very subject, if they are at hand.
+    #[inline(always)]
+    fn known(&mut self, subject: &[u8]) -> Option<Rc<Destinations>> {
+        match &self.memo.last {
+            Some(last) if last.is_of(subject) => Some(last.clone()),
+            _ => self.memoised(subject),
+        }
+    }
+
+    #[inline(always)]
+    fn memoised(&mut self, subject: &[u8]) -> Option<Rc<Destinations>> {
+        let destinations = self.memo.get(subject)?;
+        self.usage.hits += 1;
+        Some(self.memo.last.insert(destinations).clone())
+    }
+
+    /// For a subject that is not in the memo.
+    #[inline(never)]
+    fn look_up_unknown(&mut self, subject: &[u8]) -> Rc<Destinations> {
+        let destinations =
+            if self.memo.admits(subject) { self.memoise(subject) } else { self.look_up_by_stem(subject) };
+        self.memo.last.insert(destinations).clone()
+    }
+
+    fn look_up_by_stem(&mut self, subject: &[u8]) -> Rc<Destinations> {
+        if let Some(last) = self.memo.last.take().filter(|last| self.shares_stem(last, subject)) {
+            return last;
+        }
+        let Some(dot) = memchr::memrchr(subject::SEPARATOR, subject) else { return self.new_destinations(subject) };
+        let mut stand_in = SmallVec::<[u8; 128]>::from_slice(&subject[..=dot]);
+        stand_in.push(b'*');
+        if let Some(shared) = self.memo.get(&stand_in).filter(|it| self.shares_stem(it, subject)) {
+            self.usage.hits += 1;
+            return shared;
+        }
+        let destinations = self.new_destinations(subject);
+        if destinations.stem.is_some() && self.memo.admits(&stand_in) {
+            self.memoise(&stand_in);
+        }
+        destinations
+    }
+
+    fn memoise(&mut self, subject: &[u8]) -> Rc<Destinations> {
+        let destinations = self.new_destinations(subject);
+        self.memo.put(destinations.clone());
+        destinations
+    }
+
+    /// Asks the index.
+    fn new_destinations(&mut self, subject: &[u8]) -> Rc<Destinations> {
         self.usage.misses += 1;
         self.matches.clear();
         self.index.matches(subject, &mut self.matches);
         let mut destinations = Destinations {
-            generation: self.generation,
+            generation: self.memo.generation,
+            subject: SmallVec::from_slice(subject),
+            stem: self.stem_of_matches(subject),
             remote: self.remote_matches(subject),
             ..Destinations::default()
         };
@@ -382,6 +464,7 @@ impl Account {
                 Target::Neighbour { .. } => {}
             }
         }
+        destinations.queues.reserve_exact(self.matches.queues.len());
         for group in &self.matches.queues {
             let mut queue = QueueMembers { name: group.name[..].into(), ..QueueMembers::default() };
             for target in &group.members {
@@ -397,6 +480,9 @@ impl Account {
                     Target::Neighbour { .. } => {}
                 }
             }
+            if self.filtered.has_any_of(&queue) {
+                destinations.stem = None;
+            }
             // The destinations of one acknowledgement stand for those of others.
             if behind_acks(subject).is_none() {
                 self.filtered.exclude(&mut queue, subject);
@@ -408,10 +494,15 @@ impl Account {
         if let Some(apart) = self.joined.and_then(|joined| joined.split(subject)) {
             self.add_service(&apart, &mut destinations);
         }
-        let destinations = Rc::new(destinations);
-        self.memo.put(subject, &destinations);
-        self.note_last(subject, &destinations);
-        destinations
+        Rc::new(destinations)
+    }
+
+    /// The stem of the subject that has just been matched, unless something beside the index looks further.
+    fn stem_of_matches(&self, subject: &[u8]) -> Option<Stem> {
+        let stem = Stem::of(subject, self.matches.deciding_tokens)?;
+        let text = stem.text(subject);
+        let may_be_joined = self.joined.is_some_and(|it| text.starts_with(it.prefix) || it.prefix.starts_with(text));
+        (!may_be_joined && self.exports_all_under(text)).then_some(stem)
     }
 
     /// Adds the services that take `subject`, here and elsewhere; clients see the subject as it was published.
@@ -435,7 +526,7 @@ impl Account {
     pub(crate) fn join(&mut self, joined: Joined, mut slots: Box<[SubSlot]>) {
         slots.sort_unstable();
         (self.joined, self.service_slots) = (Some(joined), slots);
-        self.generation += 1;
+        self.memo.void_all();
     }
 
     /// Begins or ceases to note changes of interest in a literal subject.
@@ -481,7 +572,6 @@ impl Account {
 
     /// Adds a subscription of this shard of which other shards are not told.
     pub(crate) fn subscribe_here(&mut self, pattern: &[u8], queue: Option<&[u8]>, slot: SubSlot) {
-        self.last = None;
         self.touch(pattern);
         self.count_choosy(pattern, 1);
         self.index.insert(pattern, queue, Target::Sub(slot));
@@ -500,7 +590,6 @@ impl Account {
 
     /// Removes a subscription of this shard of which the others were not told.
     pub(crate) fn unsubscribe_here(&mut self, pattern: &[u8], queue: Option<&[u8]>, slot: SubSlot) {
-        self.last = None;
         self.touch(pattern);
         let was_there = self.index.remove(pattern, queue, Target::Sub(slot));
         self.count_choosy(pattern, -i32::from(was_there));
@@ -532,22 +621,24 @@ impl Account {
     /// Voids the destinations that a subscription changes, unless it is literal and plain, and `patch` has corrected them.
     fn update_memo(&mut self, pattern: &[u8], queue: Option<&[u8]>, patch: impl FnOnce(&mut Destinations) -> bool) {
         if subject::has_wildcard(pattern) {
-            self.generation += 1;
+            self.memo.void_all();
         } else {
-            self.memo.patch(pattern, self.generation, |destinations| queue.is_none() && patch(destinations));
+            self.memo.patch(pattern, |destinations| {
+                destinations.stem = None;
+                queue.is_none() && patch(destinations)
+            });
         }
     }
 
     /// A member of a queue group on another shard begins or ceases to be filtered by these rules.
     pub(crate) fn sibling_filter(&mut self, pos: SiblingPos, key: &[u8], rules: &Arc<Permissions>, begins: bool) {
         self.filtered.change(pos, key, rules, begins);
-        (self.last, self.generation) = (None, self.generation + 1);
+        self.memo.void_all();
     }
 
     /// Replaces the weight of somebody else's interest in the index.
     fn replace(&mut self, key: &[u8], target: impl Fn(u32) -> Target, old: u32, new: u32) {
         let (pattern, queue) = split_key(key);
-        self.last = None;
         self.touch(pattern);
         if old > 0 {
             let was_there = self.index.remove(pattern, queue, target(old));
@@ -576,7 +667,6 @@ impl Account {
     /// taken off.
     pub(crate) fn index_snapshot(&self, entries_max: &mut usize) -> IndexSnapshot {
         let Usage { inserts, removes, hits, misses } = self.usage;
-        let DestinationMemo { recent, older, .. } = &self.memo;
         let mut snapshot = IndexSnapshot {
             account: self.name.to_string(),
             subscriptions: inserts - removes,
@@ -584,10 +674,10 @@ impl Account {
             removes,
             hits,
             misses,
-            memo_entries: (recent.len() + older.len()) as u64,
+            memo_entries: self.memo.len() as u64,
             ..IndexSnapshot::default()
         };
-        for destinations in recent.values().chain(older.values()).take(*entries_max) {
+        for destinations in self.memo.entries().take(*entries_max) {
             let groups = destinations.queues.iter().filter(|queue| !queue.local.is_empty()).count();
             let fanout = (destinations.plain.len() + groups) as u64;
             snapshot.fanout_entries += 1;
@@ -606,89 +696,6 @@ impl Account {
 
 /// Destinations with more subscribers than this are computed anew instead of being searched on UNSUB.
 const PATCH_SCAN_MAX: usize = 64;
-/// Entries per generation of the memo; two generations are kept.
-const MEMO_ENTRIES_MAX: usize = 32 * 1024;
-/// Slots of the filter that lets a subject into the memo only when it is seen again. It grows with its use, since most
-/// accounts look up next to nothing on most shards.
-const SEEN_SLOTS_MIN: usize = 16;
-const SEEN_SLOTS_MAX: usize = 4096;
-
-type DestinationMap = HashMap<Box<[u8]>, Rc<Destinations>, foldhash::fast::RandomState>;
-
-/// Memoised destinations: a recent and an older half, so that hot subjects survive and memory stays bounded
-/// (at most 2 × 32 Ki entries). Subjects seen once, such as the inbox of one request, never enter.
-#[derive(Debug, Default)]
-struct DestinationMemo {
-    recent: DestinationMap,
-    older: DestinationMap,
-    seen: Vec<u32>,
-    /// Subjects that were seen for the first time.
-    seen_count: usize,
-}
-
-impl DestinationMemo {
-    #[inline]
-    fn get(&mut self, subject: &[u8], generation: u64) -> Option<Rc<Destinations>> {
-        if let Some(destinations) = self.recent.get(subject) {
-            return (destinations.generation == generation).then(|| destinations.clone());
-        }
-        self.promote(subject, generation)
-    }
-
-    fn promote(&mut self, subject: &[u8], generation: u64) -> Option<Rc<Destinations>> {
-        if self.older.is_empty() {
-            return None;
-        }
-        let (key, destinations) = self.older.remove_entry(subject)?;
-        if destinations.generation != generation {
-            return None;
-        }
-        self.make_room();
-        self.recent.insert(key, destinations.clone());
-        Some(destinations)
-    }
-
-    fn put(&mut self, subject: &[u8], destinations: &Rc<Destinations>) {
-        if let Some(stale) = self.recent.get_mut(subject) {
-            *stale = destinations.clone();
-            return;
-        }
-        if self.seen.len() < SEEN_SLOTS_MAX && self.seen_count >= self.seen.len() / 4 {
-            // Each mark stays where its hash leads.
-            self.seen = if self.seen.is_empty() { vec![0; SEEN_SLOTS_MIN] } else { self.seen.repeat(4) };
-        }
-        let hash = std::hash::BuildHasher::hash_one(self.recent.hasher(), subject);
-        let (slot, mark) = (hash as usize & (self.seen.len() - 1), (hash >> 32) as u32 | 1);
-        if std::mem::replace(&mut self.seen[slot], mark) != mark {
-            self.seen_count += 1;
-            return;
-        }
-        self.make_room();
-        self.recent.insert(subject.into(), destinations.clone());
-    }
-
-    fn make_room(&mut self) {
-        if self.recent.len() >= MEMO_ENTRIES_MAX {
-            self.older = std::mem::take(&mut self.recent);
-        }
-    }
-
-    /// Changes the entry of a literal subject in place; `change` gives `false` to have it dropped.
-    fn patch(&mut self, subject: &[u8], generation: u64, change: impl FnOnce(&mut Destinations) -> bool) {
-        if self.older.remove(subject).is_some() {
-            return;
-        }
-        let Some(entry) = self.recent.get_mut(subject) else { return };
-        if entry.generation != generation {
-            return;
-        }
-        // A delivery may hold the entry at this moment; it goes on with what it has.
-        let kept = Rc::get_mut(entry).is_some_and(change);
-        if !kept {
-            self.recent.remove(subject);
-        }
-    }
-}
 
 #[cfg(test)]
 mod tests;

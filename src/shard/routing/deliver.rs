@@ -134,18 +134,26 @@ impl Shard {
         if of_account.crosses {
             return self.publish_rarely(io, conn_slot, &publisher, message, rules);
         }
-        let destinations = match of_account.last_destinations(message.subject) {
-            Some(destinations) if destinations.is_open_to(rules) => destinations.clone(),
-            last => {
-                let last = last.cloned();
-                match self.router.find_way(&mut self.local, conn_slot, account, message.subject, rules, last) {
-                    Some(destinations) => destinations,
-                    None => return,
-                }
-            }
+        let destinations = match rules {
+            None => Some(of_account.destinations(message.subject)),
+            Some(rules) => self.router.find_way(&mut self.local, (conn_slot, rules), account, message.subject),
         };
+        let Some(destinations) = destinations else { return };
         let wants_503 = options.no_responders && message.reply_bytes != 0;
-        let spread = self.publish_along(io, Transit::own(account, &publisher, message), &destinations, wants_503);
+        self.publish_to(io, Transit::own(account, &publisher, message), &destinations, wants_503);
+    }
+
+    /// [`Shard::publish_along`], and what follows from it.
+    #[inline(always)]
+    pub(super) fn publish_to<I: Io>(
+        &mut self,
+        io: &mut I,
+        transit: Transit<'_>,
+        destinations: &Destinations,
+        wants_503: bool,
+    ) {
+        let Transit { account, publisher, message, .. } = transit;
+        let spread = self.publish_along(io, transit, destinations, wants_503);
         if spread.is_nowhere() && wants_503 {
             self.router.no_responders(&mut self.local, account, publisher.origin, message.subject, message.reply());
         }

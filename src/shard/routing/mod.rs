@@ -13,7 +13,8 @@
 //! literal subject touches only the destinations of that subject. One with wildcards raises the account's generation,
 //! which voids all of them; they are computed anew when they are needed. Where a client's permissions have allowed a
 //! publish, their id is noted with the destinations, so that the next message finds destinations and verdict in one
-//! look-up; another configuration brings other ids.
+//! look-up; another configuration brings other ids. Subjects that differ only in tokens at which no subscription looks, as the
+//! inboxes of one client do, share their destinations (`shard/routing/account/stem.rs`).
 //!
 //! # Queue groups and requests without responders
 //!
@@ -67,8 +68,8 @@
 //!    `receive_message` (`shard/routing/receive.rs`) does what step 4 did, with its own destinations and its own
 //!    subscribers. Its turn ends with the write to the second subscriber.
 //!
-//! Publishes without a reply that directly follow one to the same subject take these steps together, as a burst
-//! (`shard/routing/burst.rs`).
+//! Publishes that directly follow this one take these steps together, as a burst, as far as they have the same destinations
+//! (`shard/routing/burst.rs`). So do the messages of another server, and those of the service.
 //!
 //! The deliveries of a consumer are routed in runs too (`shard/routing/delivery_run.rs`).
 //!
@@ -76,7 +77,7 @@
 
 pub(crate) mod account;
 pub(crate) mod accounts;
-mod burst;
+pub(crate) mod burst;
 pub(crate) mod changed;
 pub(crate) mod crossing;
 pub(crate) mod deliver;

@@ -27,7 +27,9 @@ impl Shard {
                 BatchItem::Message { account, origin, flags, queues, message } => {
                     self.receive_message(io, account, origin, flags, queues, &message);
                 }
-                BatchItem::Burst { account, origin, burst } => self.receive_burst(io, account, origin, &burst),
+                BatchItem::Burst { account, origin, target, burst } => {
+                    self.receive_burst(io, account, origin, target, &burst)
+                }
                 BatchItem::NoResponders { account, origin, subject, reply } => {
                     if self.local.has(origin.conn, origin.cid) {
                         self.router.no_responders(&mut self.local, account, origin, subject, reply);
@@ -179,7 +181,7 @@ impl Router {
     }
 
     /// Nobody takes a message that has come here, and it goes nowhere else: the shard of its publisher has to know.
-    fn refuse(&mut self, local: &mut Local, transit: Transit<'_>, no_takers: NoTakersReply) {
+    pub(super) fn refuse(&mut self, local: &mut Local, transit: Transit<'_>, no_takers: NoTakersReply) {
         let Transit { account, publisher: &Publisher { origin, .. }, message, .. } = transit;
         let is_here = origin.shard == self.siblings.shard();
         match no_takers {

@@ -17,7 +17,7 @@ use foldhash::fast::RandomState;
 use self::removal::Holds;
 use super::intake::Waiting;
 use super::interest::{Listeners, Watches, imports_service};
-use super::outbox::RecordedMessage;
+use super::outbox::{Actions, RecordedMessage};
 use super::signals::Signal;
 use super::{
     Due, Outbox, Roster, Service, ServiceAction, ShardControl, Source, Subscription, Surroundings, TURN_BYTES,
@@ -35,12 +35,14 @@ use crate::shard::links::siblings::Siblings;
 use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::peers::Peers;
 use crate::shard::routing::accounts::Accounts;
+use crate::shard::routing::burst::BurstSender;
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::shard::{Local, Router, Shard};
 use crate::storage::log::{Answer, LogId, Request, RequestId};
+use crate::wire::burst::Shapes;
 use crate::wire::message::{self, Message, Tail};
 
 /// A service that always has something more to say to itself goes on in the next turn after so many rounds.
@@ -387,12 +389,15 @@ impl Shard {
 
     /// Does what the service wants, in order. Gives the numbers of what was asked and nobody listens to.
     fn carry_out_once<I: Io>(&mut self, io: &mut I, hosted: &mut Hosted, outbox: &Outbox) -> Vec<u64> {
-        let mut unheard = Vec::new();
-        for action in outbox.actions() {
+        let (mut unheard, mut actions) = (Vec::new(), outbox.actions());
+        while let Some(action) = actions.next() {
             match action {
                 ServiceAction::Publish(letter) => {
                     let is_heard = self.post(io, &letter);
                     unheard.extend(letter.number.filter(|_| !is_heard));
+                    if actions.may_have_burst(&letter) && !self.router.accounts[letter.account].crosses {
+                        self.post_burst(io, &letter, &mut actions);
+                    }
                 }
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
                 ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
@@ -508,6 +513,16 @@ impl Shard {
         self.router.after_deliveries(&mut self.local);
         self.flush_if_large(io);
         is_taken
+    }
+
+    /// Sends the next messages of the service, as far as they are like `model`.
+    #[inline(never)]
+    fn post_burst<I: Io>(&mut self, io: &mut I, model: &RecordedMessage<'_>, actions: &mut Actions<'_>) {
+        let origin = Source { shard: self.id(), conn: model.purpose.slot(), cid: model.flow };
+        let publisher = Publisher { origin, here: None, echo: true };
+        while let Some(burst) = actions.take_burst(model, &mut Shapes::new()) {
+            self.route_burst(io, &BurstSender::server(model.account, publisher, &Provenance::OWN), &burst);
+        }
     }
 
     pub(crate) fn publish_for<I: Io>(&mut self, io: &mut I, transit: Transit<'_>) -> bool {

@@ -402,3 +402,26 @@ fn monitoring_sees_the_service() {
     let fault = Fault { text: "it is tired".into(), is_disk_failure: false };
     assert_eq!(snapshot.service.map(|service| service.faults), Some(vec![fault]));
 }
+
+#[test]
+fn bursts_of_requests_and_of_answers_keep_content_and_order() {
+    for shard in 0..2 {
+        let mut rig = Rig::new(2, 16);
+        let hello = "CONNECT {\"verbose\":false,\"pedantic\":false,\"headers\":true}\r\nSUB in.* 1\r\nSUB in.7.* 2\r\n";
+        let client = rig.rig.connect(shard, hello);
+        let (mut requests, mut answers) = (String::new(), String::new());
+        for number in 0..100 {
+            let (inbox, sid) = if number % 17 == 0 { ("in.7", 2) } else { ("in", 1) };
+            let payload = number.to_string().repeat(if number == 50 { 400 } else { number % 9 });
+            let (line, size) = (format!("ask.{number} {inbox}.{number}"), payload.len());
+            requests += &match number % 3 {
+                0 => format!("HPUB {line} 12 {}\r\nNATS/1.0\r\n\r\n{payload}\r\n", size + 12),
+                _ => format!("PUB {line} {size}\r\n{payload}\r\n"),
+            };
+            answers += &format!("MSG {inbox}.{number} {sid} {size}\r\n{payload}\r\n");
+        }
+        rig.send(client, &requests);
+        assert_eq!(rig.heard(client), answers);
+        assert!(rig.shards.iter().take(shard + 1).all(|(shard, _)| shard.local.bursts > 10));
+    }
+}

@@ -13,6 +13,7 @@ use crate::base::clock::Clock;
 use crate::base::parts::append_parts;
 use crate::shard::Router;
 use crate::shard::slots::SubSlot;
+use crate::wire::burst::Burst;
 use crate::wire::message::{Message, Tail};
 
 /// Buffer capacity that an emptied intake keeps.
@@ -31,6 +32,8 @@ pub(crate) struct Intake {
     waiting: Waiting,
     /// A request waits that the service may relay, and the next publish must not reach that shard first.
     pub(crate) is_urgent: bool,
+    /// The number of the last burst that was offered to one of the subscriptions.
+    pub(crate) last_burst: u32,
     told_bytes: usize,
 }
 
@@ -54,13 +57,14 @@ pub(crate) struct Waiting {
 struct IntakeEntry {
     source: Source,
     kind: Kind,
-    /// Bytes of the payload, or of what is said; [`IN_BLOCK`] if headers and payload are the next block.
+    /// Bytes of the payload, of the commands of a burst, or of what is said; [`IN_BLOCK`] if headers and payload are the next block.
     bytes: usize,
 }
 
 #[derive(Debug)]
 enum Kind {
     Message { account: AccountNo, tag: u64, subject_bytes: u32, shown_bytes: u32, reply_bytes: u32, header_bytes: u32 },
+    Burst { account: AccountNo, tag: u64, table_bytes: usize },
     Relay { from: u16 },
     Note(Note),
 }
@@ -123,6 +127,16 @@ impl Intake {
         true
     }
 
+    /// The same for a burst, which has nothing urgent.
+    pub(crate) fn take_burst(&mut self, slot: SubSlot, source: Source, burst: &Burst<'_>) {
+        let Some((account, tag)) = self.addressee(slot, source) else { return };
+        let Waiting { bytes, entries, .. } = &mut self.waiting;
+        burst.write_table(bytes);
+        bytes.extend_from_slice(burst.commands);
+        let kind = Kind::Burst { account, tag, table_bytes: burst.table_bytes() };
+        entries.push(IntakeEntry { source, kind, bytes: burst.commands.len() });
+    }
+
     /// Takes what the service of shard `from` has said.
     pub(crate) fn push_relay(&mut self, from: u16, source: Source, said: &[u8]) {
         self.waiting.bytes.extend_from_slice(said);
@@ -163,7 +177,8 @@ impl Intake {
 impl IntakeEntry {
     #[inline]
     fn is_for(&self, account: AccountNo, tag: u64) -> bool {
-        matches!(self.kind, Kind::Message { account: own, tag: own_tag, .. } if (own, own_tag) == (account, tag))
+        matches!(self.kind, Kind::Message { account: own, tag: own_tag, .. } | Kind::Burst { account: own, tag: own_tag, .. }
+            if (own, own_tag) == (account, tag))
     }
 }
 
@@ -204,10 +219,31 @@ impl Waiting {
                         replies,
                     };
                     row.push(mail);
-                    if row.len() == ROW_MAX || !entries.as_slice().first().is_some_and(|next| next.is_for(account, tag))
-                    {
-                        service.messages(now, &row, out);
-                        row.clear();
+                }
+                Kind::Burst { account, tag, table_bytes } => {
+                    let mails = Burst::read(part(table_bytes), part(bytes)).messages().map(|message| {
+                        let (subject, reply) = (message.destination(), message.reply());
+                        let shown = (!message.to.is_empty()).then_some(ShownSubject(message.subject));
+                        let (headers, payload) = message.body()[..message.size()].split_at(message.header_bytes);
+                        ServiceMessage {
+                            account,
+                            tag,
+                            source,
+                            subject,
+                            shown,
+                            reply,
+                            headers,
+                            payload,
+                            awaited,
+                            replies,
+                        }
+                    });
+                    for mail in mails {
+                        if row.len() == ROW_MAX {
+                            service.messages(now, &row, out);
+                            row.clear();
+                        }
+                        row.push(mail);
                     }
                 }
                 Kind::Relay { from } => service.relayed(now, from, source, part(bytes), out),
@@ -215,6 +251,12 @@ impl Waiting {
                 Kind::Note(Note::Lag { cid, lag }) => service.set_lag(cid, lag),
                 Kind::Note(Note::Route { cid, event }) => service.route_changed(cid, event, out),
                 Kind::Note(Note::Turn) => {}
+            }
+            if let Some(&ServiceMessage { account, tag, .. }) = row.first()
+                && (row.len() == ROW_MAX || !entries.as_slice().first().is_some_and(|next| next.is_for(account, tag)))
+            {
+                service.messages(now, &row, out);
+                row.clear();
             }
         }
     }

@@ -13,6 +13,8 @@ use crate::base::parts::append_parts;
 use crate::base::server_id::ServerId;
 use crate::shard::connection::blocks::BlockPool;
 use crate::shard::connection::client_pauses::PausedSubjects;
+use crate::shard::routing::burst::{WHOLE_MESSAGES_MIN, is_ordinary_subject};
+use crate::wire::burst::{Burst, Shapes};
 use crate::wire::frames::FRAME_BYTES_MAX;
 use crate::wire::message::{Message, Tail, push_size};
 
@@ -384,14 +386,84 @@ impl Outbox {
     }
 
     /// The actions in order.
-    pub(crate) fn actions(&self) -> impl Iterator<Item = ServiceAction<'_>> {
-        let (mut rest, mut blocks) = (&self.bytes[..], self.blocks.iter());
-        let mut part = move |bytes: u32| {
-            let (part, after) = rest.split_at(bytes as usize);
-            rest = after;
+    pub(crate) fn actions(&self) -> Actions<'_> {
+        Actions { bytes: &self.bytes, entries: &self.entries, blocks: self.blocks.iter() }
+    }
+
+    /// Empties it and keeps its buffers, unless they have grown out of proportion.
+    pub(crate) fn clear(&mut self) {
+        self.bytes.clear();
+        self.entries.clear();
+        self.blocks.clear();
+        self.block_bytes = 0;
+        if self.bytes.capacity() > BYTES_KEPT {
+            *self = Self::new(std::mem::take(&mut self.pool));
+        }
+    }
+}
+
+/// The actions of an outbox, from one of them on.
+pub(crate) struct Actions<'a> {
+    bytes: &'a [u8],
+    entries: &'a [RecordedAction],
+    blocks: std::slice::Iter<'a, Bytes>,
+}
+
+impl RecordedAction {
+    /// The letter, if it has the sender of `model`, is for everybody, and has its body in place.
+    #[inline(always)]
+    fn letter_like(&self, model: &RecordedMessage<'_>) -> Option<&RecordedLetter> {
+        let Self::Publish(letter @ RecordedLetter { number: None, group_bytes: 0, .. }) = self else { return None };
+        let is_alike = (letter.account, letter.flow, letter.purpose) == (model.account, model.flow, model.purpose);
+        (is_alike && letter.tail_bytes > letter.argument_bytes).then_some(letter)
+    }
+}
+
+impl<'a> Actions<'a> {
+    /// Whether it is worth trying [`Actions::take_burst`].
+    #[inline]
+    pub(super) fn may_have_burst(&self, model: &RecordedMessage<'_>) -> bool {
+        self.entries.get(..WHOLE_MESSAGES_MIN).is_some_and(|next| next.iter().all(|it| it.letter_like(model).is_some()))
+    }
+
+    /// Takes the next letters to ordinary subjects, as far as they have the sender and the [`Message::to`] of `model`.
+    pub(super) fn take_burst<'b>(&mut self, model: &RecordedMessage<'b>, shapes: &'b mut Shapes) -> Option<Burst<'b>>
+    where
+        'a: 'b,
+    {
+        let (mut entries, to) = (self.entries.iter(), model.message.to);
+        let burst = Burst::gather(self.bytes, to, shapes, |rest| {
+            let letter = entries.next()?.letter_like(model).filter(|it| it.to_bytes as usize == to.len())?;
+            let text = rest.get(..to.len() + letter.subject_bytes as usize + letter.tail_bytes as usize)?;
+            let (subject, tail) = text[to.len()..].split_at(letter.subject_bytes as usize);
+            let message = letter.message(to, subject, Tail::Joined(tail));
+            let fits = (to.is_empty() || text.starts_with(to)) && is_ordinary_subject(message.destination());
+            fits.then_some((message, text.len()))
+        })?;
+        (self.bytes, self.entries) = (&self.bytes[burst.commands.len()..], &self.entries[burst.count()..]);
+        Some(burst)
+    }
+}
+
+impl RecordedLetter {
+    #[inline(always)]
+    fn message<'a>(&self, to: &'a [u8], subject: &'a [u8], tail: Tail<'a>) -> Message<'a> {
+        let (reply_bytes, header_bytes) = (self.reply_bytes as usize, self.header_bytes as usize);
+        Message { subject, to, reply_bytes, header_bytes, argument_bytes: self.argument_bytes as usize, tail }
+    }
+}
+
+impl<'a> Iterator for Actions<'a> {
+    type Item = ServiceAction<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<ServiceAction<'a>> {
+        let mut part = |bytes: u32| {
+            let (part, after) = self.bytes.split_at(bytes as usize);
+            self.bytes = after;
             part
         };
-        self.entries.iter().map(move |entry| match *entry {
+        Some(match *self.entries.split_off_first()? {
             RecordedAction::Publish(ref letter) => {
                 let RecordedLetter { account, flow, purpose, number, tail_bytes, argument_bytes, .. } = *letter;
                 let (to, group, subject) =
@@ -399,17 +471,10 @@ impl Outbox {
                 let tail = if tail_bytes > argument_bytes {
                     Tail::Joined(part(tail_bytes))
                 } else {
-                    let body = blocks.next().expect("a block was kept with the letter");
+                    let body = self.blocks.next().expect("a block was kept with the letter");
                     Tail::Shared { arguments: part(tail_bytes), body }
                 };
-                let message = Message {
-                    subject,
-                    to,
-                    reply_bytes: letter.reply_bytes as usize,
-                    header_bytes: letter.header_bytes as usize,
-                    argument_bytes: argument_bytes as usize,
-                    tail,
-                };
+                let message = letter.message(to, subject, tail);
                 ServiceAction::Publish(RecordedMessage { account, group, message, number, flow, purpose })
             }
             RecordedAction::Relay { to, source, said_bytes } => {
@@ -436,17 +501,6 @@ impl Outbox {
                 ServiceAction::RelayAbout { to, account, source, said: part(said_bytes) }
             }
         })
-    }
-
-    /// Empties it and keeps its buffers, unless they have grown out of proportion.
-    pub(crate) fn clear(&mut self) {
-        self.bytes.clear();
-        self.entries.clear();
-        self.blocks.clear();
-        self.block_bytes = 0;
-        if self.bytes.capacity() > BYTES_KEPT {
-            *self = Self::new(std::mem::take(&mut self.pool));
-        }
     }
 }
 

@@ -79,7 +79,7 @@ fn check(rest: &[u8], limits: &Limits, outcome: &Result<Step<'_>, ParseError>) {
     }
     // The fast path knows upper case only; the general one answers for lower case and must say the same.
     if parse_canonical_pub(rest, limits).is_some() {
-        let lower = [b"pub", &rest[3..]].concat();
+        let lower = [&rest[..3].to_ascii_lowercase(), &rest[3..]].concat();
         assert_eq!(*outcome, parse(&lower, limits), "fast and general path differ");
     }
 }

@@ -48,6 +48,10 @@ impl FilteredMembers {
         }
     }
 
+    pub(super) fn has_any_of(&self, group: &QueueMembers) -> bool {
+        self.0.contains_key(&group.name)
+    }
+
     /// Takes those out of a group that may not have `subject`. If that would leave none, their shards refuse it.
     pub(super) fn exclude(&self, group: &mut QueueMembers, subject: &[u8]) {
         let Some(filters) = self.0.get(&group.name) else { return };

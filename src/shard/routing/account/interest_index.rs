@@ -89,9 +89,16 @@ impl InterestIndex {
 
     pub(super) fn matches(&self, subject: &[u8], out: &mut Matches<Target>) {
         if is_reserved(subject) {
-            self.shared.borrow().index.visit(subject, |bit| out.plain.extend(self.targets_of(bit)));
+            let deciding = self.shared.borrow().index.visit(subject, |bit| out.plain.extend(self.targets_of(bit)));
+            out.deciding_tokens = out.deciding_tokens.max(deciding);
         }
         self.own.matches(subject, out);
+    }
+
+    /// Whether there may be [literal matches](Self::literal_matches).
+    #[inline(always)]
+    pub(super) fn has_literal(&self, subject: &[u8]) -> bool {
+        self.own.has_literal(subject) || is_reserved(subject) && self.shared.borrow().index.has_literal(subject)
     }
 
     pub(super) fn literal_matches(&self, subject: &[u8], out: &mut Matches<Target>) {
@@ -110,6 +117,7 @@ impl InterestIndex {
 }
 
 /// Only such patterns are shared, so that the subjects of applications cost no second look-up.
+#[inline]
 fn is_reserved(subject: &[u8]) -> bool {
     subject.starts_with(b"$")
 }

@@ -192,6 +192,16 @@ impl Account {
         })
     }
 
+    /// Whether the other servers among the matches may have all subjects that begin with these tokens.
+    pub(super) fn exports_all_under(&self, stem: &[u8]) -> bool {
+        let members = self.matches.queues.iter().flat_map(|group| &group.members);
+        self.holders.is_empty()
+            || self.matches.plain.iter().chain(members).all(|target| match target {
+                Target::Neighbour { holder, .. } => self.holders[holder].0.descriptor.exports.lets_all_under(stem),
+                Target::Sub(_) | Target::Sibling { .. } => true,
+            })
+    }
+
     /// The other servers among the matches of `subject`, as far as it may go to them.
     pub(super) fn remote_matches(&self, subject: &[u8]) -> Option<Box<RemoteInterest>> {
         if self.holders.is_empty() {

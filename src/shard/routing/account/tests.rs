@@ -129,16 +129,49 @@ fn joined_subjects_reach_the_service() {
 }
 
 #[test]
-fn the_memo_is_bounded() {
-    let mut account = Account::new(false);
-    account.subscribe(b">", None, SubSlot(1));
-    for n in 0..MEMO_ENTRIES_MAX * 3 {
-        let subject = n.to_string();
-        account.destinations(subject.as_bytes());
-        account.destinations(subject.as_bytes());
+fn stems_and_the_memo_give_what_the_index_gives() {
+    let summary = |it: &Destinations| {
+        let members = it.queues.iter().flat_map(|queue| &queue.local);
+        std::collections::BTreeSet::from_iter(it.plain.iter().chain(members).copied())
+    };
+    let mut shared = 0;
+    for seed in 0..200 {
+        let (mut rng, mut account, mut subs) = (fastrand::Rng::with_seed(seed), Account::new(false), Vec::new());
+        let text = |rng: &mut fastrand::Rng, tokens: &[&str]| {
+            Vec::from_iter((0..rng.usize(1..4)).map(|_| tokens[rng.usize(..tokens.len())])).join(".").into_bytes()
+        };
+        for slot in (0..30).map(SubSlot) {
+            let (pattern, queue) =
+                (text(&mut rng, &["a", "a", "$b", "*", ">"]), (rng.u8(..5) == 0).then_some(&b"q"[..]));
+            if subject::is_valid_subscription(&pattern) {
+                account.share_pattern(&pattern);
+                account.subscribe(&pattern, queue, slot);
+                subs.push((pattern, queue, slot));
+            }
+            if subs.len() > 3 {
+                let (pattern, queue, slot) = subs.swap_remove(rng.usize(..4));
+                account.unsubscribe(&pattern, queue, slot);
+            }
+            for number in 0..30 {
+                let subject = text(&mut rng, &["a", "a", "$b", "*", "", &(number * slot.0).to_string()]);
+                let found = account.destinations(&subject);
+                shared += usize::from(!found.is_of(&subject));
+                assert_eq!(summary(&found), summary(&account.new_destinations(&subject)), "seed {seed}");
+            }
+        }
     }
-    assert!(account.memo.recent.len() <= MEMO_ENTRIES_MAX);
-    assert!(account.memo.older.len() <= MEMO_ENTRIES_MAX);
+    assert!(shared > 1000, "only {shared}");
+}
+
+#[test]
+fn inboxes_of_clients_that_take_turns_are_not_matched_one_by_one() {
+    let mut account = Account::new(false);
+    (0..3).for_each(|client| account.subscribe(format!("_INBOX.{client}.*").as_bytes(), None, SubSlot(client)));
+    for request in 0..3000 {
+        let found = account.destinations(format!("_INBOX.{}.{request}", request % 3).as_bytes());
+        assert_eq!(found.plain[..], [SubSlot(request % 3)]);
+    }
+    assert!(account.usage.misses < 100 && account.memo.len() == 3);
 }
 
 #[test]
