@@ -526,6 +526,7 @@ impl Groups {
         let group_of = |of| self.slots.get(&of).map(|slot| &slot.group);
         let repair = self.repairer.go_on(&mut context(now, store, &mut self.common), group_of);
         let mut proposals = std::mem::take(&mut self.proposals);
+        store.replicator().share_next_commit(now);
         store.replicator().take_proposals(&mut proposals);
         for proposal in proposals.drain(..) {
             let (Proposal::Entry(of, _) | Proposal::Read(of)) = proposal;

@@ -29,6 +29,8 @@ const ENTRY_BYTES: usize = 256 << 10;
 /// Publishers wait while a group has so many bytes that are not committed.
 const UNCOMMITTED_BYTES_MAX: usize = 16 << 20;
 
+/// Records wait so long for an entry of their own group. Else each commit of a busy stream would cost all others an entry.
+const RIDE_NS_MIN: i64 = RIDE_ALONG_NS / 4;
 /// How long a leader delivers on the strength of one confirmation. Followers bear with its silence for twice as long.
 const DELIVERY_LEASE_NS: i64 = 500_000_000;
 
@@ -359,6 +361,19 @@ impl Replicator<'_> {
         (slot.purged_below, slot.passed_below) = (0, 0);
     }
 
+    /// If an entry is about to be written, the records that ride along in other groups share its frames and flushes.
+    pub(crate) fn share_next_commit(&mut self, now: &Clock) {
+        let limit = now.tick() + (RIDE_ALONG_NS - RIDE_NS_MIN);
+        let writes = |slot: &StreamSlot| {
+            !slot.stream.config().is_memory() && slot.leader().is_some_and(|leader| leader.open.bytes() > 0)
+        };
+        if self.replicas.riding.front().is_some_and(|(due, _)| *due <= limit)
+            && self.replicas.urgent.iter().filter_map(|of| self.streams.slot(*of)).any(writes)
+        {
+            self.replicas.end_rides_due_by(self.streams, limit);
+        }
+    }
+
     /// Adds what leaders want proposed now, in order for each.
     pub(crate) fn take_proposals(&mut self, proposals: &mut Vec<Proposal>) {
         let is_writing = self.log.is_writing();
@@ -418,13 +433,20 @@ impl Replicas {
 
     /// Records that have ridden along for long enough are proposed next.
     pub(in crate::storage::store) fn end_rides(&mut self, streams: &mut Streams, now: &Clock) {
-        while let Some((_, of)) = self.riding.front().copied().filter(|(due, _)| *due <= now.tick()) {
-            self.riding.pop_front();
+        self.end_rides_due_by(streams, now.tick());
+    }
+
+    /// Also drops the timers of records that have gone with an entry, so that those wake nobody.
+    fn end_rides_due_by(&mut self, streams: &mut Streams, limit: Tick) {
+        while let Some(&(due, of)) = self.riding.front() {
             let leader = streams.slot_mut(of).and_then(|slot| slot.leader_mut());
-            let is_due = |(since, _): (Tick, _)| since + RIDE_ALONG_NS <= now.tick();
-            if let Some(leader) = leader.filter(|leader| leader.open_since.is_some_and(is_due)) {
-                leader.expedite(leader.open_pending, self);
+            let still_rides = |(since, _): (Tick, _)| since + RIDE_ALONG_NS <= due;
+            match leader.filter(|leader| leader.open_since.is_some_and(still_rides)) {
+                Some(_) if due > limit => return,
+                Some(leader) => leader.expedite(leader.open_pending, self),
+                None => {}
             }
+            self.riding.pop_front();
         }
     }
 
