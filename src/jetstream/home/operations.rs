@@ -56,6 +56,17 @@ impl Context<'_> {
         Ok(self.store.0.create_consumer(self.now, of, config, origin, meta)?.expect(EXISTS))
     }
 
+    /// Creates one that its stream's group hears of only if it lasts.
+    pub(super) fn create_provisional_consumer(
+        &mut self,
+        of: StreamId,
+        config: consumer::Config,
+        origin: consumer::Origin,
+        meta: &[u8],
+    ) -> Result<(ConsumerKey, Pending), Invalid> {
+        Ok(self.store.0.create_provisional_consumer(self.now, of, config, origin, meta)?.expect(EXISTS))
+    }
+
     /// Creates a consumer that goes on where another one was.
     pub(super) fn resume_consumer(
         &mut self,

@@ -352,7 +352,7 @@ impl Consumer {
     }
 
     /// Whether there is nobody to deliver to.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.members.is_empty() && self.requests.as_ref().is_none_or(|requests| requests.is_empty())
     }
 

@@ -30,6 +30,28 @@ impl Store {
         Ok(self.writer().add_consumer(now, of, consumer, meta))
     }
 
+    /// The same for a push consumer in memory, of which a leader tells its group only if it lasts: see `replica/provisional.rs`.
+    ///
+    /// # Errors
+    /// As [`Store::create_consumer`].
+    pub(crate) fn create_provisional_consumer(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        config: consumer::Config,
+        origin: Origin,
+        meta: &[u8],
+    ) -> Result<Option<(ConsumerKey, Pending)>, consumer::Invalid> {
+        let made = self.writer().add_consumer(now, of, Consumer::new(now, config, origin)?, meta);
+        if let Some((key, _)) = made
+            && self.streams.entry(key).is_some_and(|entry| entry.begins_after.is_none())
+        {
+            // An answer of this turn shares the confirmation that the advisory needs.
+            self.reader().counted(key);
+        }
+        Ok(made)
+    }
+
     /// Creates a consumer that goes on where another one was.
     ///
     /// # Errors
@@ -137,6 +159,7 @@ impl Store {
         config: consumer::Config,
         meta: &[u8],
     ) -> Result<Option<Pending>, consumer::Invalid> {
+        self.replicator().record_if_provisional(now, key);
         let Some(known) = self.streams.consumer(key).map(Consumer::config) else { return Ok(None) };
         // It stays where it was made: no record has the past of one in memory.
         let config = consumer::Config { memory: known.memory, ..config };
@@ -189,6 +212,10 @@ impl Store {
         key: ConsumerKey,
         terms: impl Into<Terms>,
     ) -> Result<Option<MemberId>, Occupied> {
+        if self.streams.replica(key.stream).is_some() && self.streams.consumer(key).is_some_and(|it| it.config().memory)
+        {
+            self.replicas.plan_recording(now.tick(), key);
+        }
         self.with_consumer(key, |consumer| consumer.join(now.tick(), terms)).transpose()
     }
 
@@ -240,7 +267,7 @@ impl Store {
 }
 
 impl Streams {
-    /// All consumers of a replicated stream are recorded, or they would end with each election.
+    /// Consumers of a replicated stream are recorded, or they would end with each election.
     fn fitted(&self, of: StreamId, config: consumer::Config) -> consumer::Config {
         consumer::Config { memory: config.memory && self.replica(of).is_none(), ..config }
     }

@@ -40,6 +40,7 @@ impl Store {
         }
         self.reader().retry_failed_reads(now);
         self.replicas.end_rides(&mut self.streams, now);
+        self.replicator().record_lasting_consumers(now);
         self.writer().resume_paused();
         // Woken during these loops: handled next turn.
         let woken = self.streams.woken().len();

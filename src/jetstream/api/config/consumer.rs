@@ -235,4 +235,11 @@ impl ConsumerConfig {
             ..defaults
         }
     }
+
+    /// Whether it is the ordered push consumer of a client library, which asks for no durability, and makes another one when
+    /// heartbeats fail to come.
+    pub(crate) fn is_ordered(&self) -> bool {
+        let is_volatile = self.mem_storage && self.num_replicas == 1 && !self.is_durable() && !self.copies();
+        is_volatile && self.is_push() && self.idle_heartbeat > 0 && self.ack_policy == AckPolicy::None
+    }
 }

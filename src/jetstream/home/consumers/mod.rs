@@ -576,7 +576,14 @@ impl ConsumerHandler<'_> {
     ) -> Result<(ConsumerKey, Pending), ApiError> {
         let (created, first_seq) = (context.now.time(), origin.from);
         let record = ConsumerRecord::new(name, created, &config).encode();
-        let (key, pending) = context.create_consumer(of, config.engine(), origin, &record)?;
+        let stream = &self.streams[of];
+        // With another retention, the consumer decides which messages stay.
+        let (key, pending) =
+            if config.is_ordered() && stream.is_replica && stream.config.retention == RetentionPolicy::Limits {
+                context.create_provisional_consumer(of, config.engine(), origin, &record)?
+            } else {
+                context.create_consumer(of, config.engine(), origin, &record)?
+            };
         self.add_consumer(context, key, name, config, created);
         self.consumers.entries.get_mut(&key).expect("it has just been added").first_seq = first_seq;
         self.note_definition(context, key, true);
@@ -978,7 +985,7 @@ fn admit_update(
 
 /// What a consumer of a stream takes of the disks, if its record has so many bytes.
 fn recorded_bytes(context: &Context<'_>, of: StreamId, config: &consumer::Config, record_bytes: usize) -> usize {
-    // All consumers of a replicated stream are recorded.
+    // Any consumer of a replicated stream may come to be recorded.
     if context.draft(of).config().is_memory() || config.memory && context.store.replica(of).is_none() {
         return 0;
     }

@@ -178,6 +178,15 @@ impl Consumer {
         self.mark()
     }
 
+    /// Adds the first record of a consumer that has lived in memory so far. Deliveries do not wait for it: if it is lost, so is
+    /// the consumer, and no number is used again.
+    pub(crate) fn begin_recording(&mut self, out: &mut Vec<u8>) {
+        self.config = Config { memory: false, ..Config::clone(&self.config) }.shared();
+        self.reserved = self.next_consumer_seq + RESERVED_BLOCK;
+        (self.reserved_durable, self.changes.recording) = (self.reserved, true);
+        self.first_record(out);
+    }
+
     /// Adds the whole state to `out`: for a checkpoint. What is to be recorded stays so, as the checkpoint may not be
     /// completed. Gives back memory that is not needed.
     pub(crate) fn snapshot(&mut self, out: &mut Vec<u8>) {
@@ -261,7 +270,7 @@ impl Consumer {
         self.reserved_durable = 0;
     }
 
-    /// As [`Consumer::stop`], before a snapshot from which it goes on in a replica. All consumers are recorded there.
+    /// As [`Consumer::stop`], before a snapshot from which it goes on in a replica. It is recorded there.
     pub(crate) fn stop_for_replica(&mut self) {
         self.stop(&mut Vec::new());
         if self.config.memory {

@@ -101,7 +101,7 @@ fn lie_apart(filters: &[String]) -> bool {
 
 impl Reader<'_> {
     /// Counts on. Returns whether the number is known.
-    pub(super) fn counted(&mut self, key: ConsumerKey) -> bool {
+    pub(in crate::storage::store) fn counted(&mut self, key: ConsumerKey) -> bool {
         let (mut budget, meter) = (COUNT_SLICE, WorkMeter::start());
         loop {
             let Some(slot) = self.streams.slot_mut(key.stream) else { return false };

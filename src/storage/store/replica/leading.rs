@@ -224,6 +224,14 @@ impl Leadership {
         now < self.lease_end
     }
 
+    /// See [`Store::has_room_for_consumer`].
+    pub(super) fn has_room_for_consumer(&self, log: &Log, bytes: usize, former: usize) -> bool {
+        // The log does not know of entries before the group appends them.
+        let record = self.sealed_bytes + self.open.bytes() + bytes;
+        log.has_space_for(SpaceClass::Growth { record, growth: bytes.saturating_sub(former) })
+            && !self.has_exhausted_followers
+    }
+
     /// The next consumer whose wait is over.
     pub(super) fn pop_proven(&mut self) -> Option<ConsumerKey> {
         pop_covered(&mut self.unproven, &self.proof?).map(|(_, key)| key)
@@ -297,11 +305,10 @@ impl Store {
     /// A majority of the stream's replicas needs that room too.
     #[must_use]
     pub(crate) fn has_room_for_consumer(&self, of: StreamId, bytes: usize, former: usize) -> bool {
-        let leader = self.streams.slot(of).and_then(|slot| slot.leader());
-        // The log does not know of entries before the group appends them.
-        let proposed = leader.map_or(0, |leader| leader.sealed_bytes + leader.open.bytes());
-        self.log.has_space_for(SpaceClass::Growth { record: proposed + bytes, growth: bytes.saturating_sub(former) })
-            && leader.is_none_or(|leader| !leader.has_exhausted_followers)
+        match self.streams.slot(of).and_then(|slot| slot.leader()) {
+            Some(leader) => leader.has_room_for_consumer(&self.log, bytes, former),
+            None => self.log.has_space_for(SpaceClass::Growth { record: bytes, growth: bytes.saturating_sub(former) }),
+        }
     }
 
     /// Whether a consumer may deliver as far as its group is concerned. If not, it is woken when it may.

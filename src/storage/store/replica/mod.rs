@@ -26,6 +26,7 @@ mod committed;
 mod conversion;
 mod entry;
 mod leading;
+mod provisional;
 mod records;
 pub(super) mod repair;
 pub(super) mod stranded;
@@ -158,6 +159,8 @@ pub(crate) struct Replicas {
     urgent: BTreeSet<StreamId>,
     /// Leaders whose records ride along, by when those are due. They may have gone with an earlier entry.
     riding: VecDeque<(Tick, StreamId)>,
+    /// [Provisional](provisional) consumers that have got a receiver, by when they are to be recorded.
+    provisional: VecDeque<(Tick, super::ConsumerKey)>,
     /// The size of entries that have found no space, until there is.
     lacking_bytes: usize,
     /// See [`Replicas::allow_replicated_waits`].
@@ -404,10 +407,11 @@ impl Replicas {
         is_own
     }
 
-    /// When the format is to be raised, or records that ride along are to be proposed.
+    /// When the format is to be raised, records that ride along are to be proposed, or consumers to be recorded.
     pub(super) fn deadline(&self) -> Option<Tick> {
         let format = if let FormatState::Due(due) = self.format { Some(due) } else { None };
-        format.into_iter().chain(self.riding.front().map(|(due, _)| *due)).min()
+        let (riding, provisional) = (self.riding.front().map(|it| it.0), self.provisional.front().map(|it| it.0));
+        [format, riding, provisional].into_iter().flatten().min()
     }
 
     /// Raises the format before anything else is written: earlier versions cannot read the states that follow.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::entry::EntryId;
 use super::{Replicas, Replicator};
 use crate::base::clock::Clock;
+use crate::base::work::WorkMeter;
 use crate::storage::log::{Kind, StreamId, Urgency};
 use crate::storage::store::delivery::Count;
 use crate::storage::store::delivery::audience::Audience;
@@ -54,7 +55,11 @@ impl Replicator<'_> {
         let Some(slot) = self.streams.slot_mut(of) else { return true };
         let Some(leader) = slot.replica.as_mut().and_then(|replica| replica.leader_mut()) else { return true };
         let mut running = slot.consumers.range_mut(leader.stopped_below..);
+        let meter = WorkMeter::start();
         for (number, entry) in running.by_ref().take(CONSUMERS_PER_TURN) {
+            if entry.consumer.config().memory && leader.can_record(self.log, entry) {
+                leader.record_provisional(now, *number, entry, &slot.draft, self.replicas);
+            }
             let (mut content, is_needed) = (head(*number, DELTA), entry.consumer.has_last_record());
             entry.consumer.date_waits_by(self.replicas.may_record_waits.then_some(now));
             entry.consumer.stop(&mut content);
@@ -63,6 +68,9 @@ impl Replicator<'_> {
                 leader.recorded(now.tick(), Urgency::Now, self.replicas);
             }
             leader.stopped_below = number + 1;
+            if meter.is_step_done() {
+                break;
+            }
         }
         leader.seal(&slot.draft);
         self.replicas.urgent.insert(of);
