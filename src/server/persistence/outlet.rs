@@ -56,6 +56,23 @@ pub(super) fn turn(
     next
 }
 
+/// Lets waiting consumers take the messages that are about to be proposed. What they deliver is held until the commit.
+pub(super) fn deliver_ahead(
+    log: &mut SharedLog,
+    now: &Clock,
+    around: &mut Surroundings<'_>,
+    jetstream: jetstream::Outlet<'_>,
+    out: &mut Outbox,
+) {
+    log.store.set_delivering(around.may_deliver);
+    let SharedLog { store, proof, .. } = log;
+    let (streaming, jetstream, interest) = (None, Some(jetstream), &mut *around.interest);
+    let (out_max, from) = (out.bytes() + around.turn_bytes, out.position());
+    let mut outlet =
+        Outlet { streaming, jetstream, interest, proof, notices: Vec::new(), out, out_max, from, interrupted: None };
+    store.deliver_ahead(now, &mut outlet);
+}
+
 /// Tells the store how a request for a file has ended.
 pub(super) fn completed(log: &mut SharedLog, now: &Clock, id: RequestId, outcome: Outcome, free: Option<u64>) {
     if let Some(free) = free {

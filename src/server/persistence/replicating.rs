@@ -72,8 +72,12 @@ impl Replicating<'_> {
     }
 
     /// After JetStream's turn, and before those of the stores, which then write the new entries.
-    pub(super) fn end_turn(&mut self, around: &Surroundings<'_>, due: &mut Due) {
+    pub(super) fn end_turn(&mut self, around: &mut Surroundings<'_>, due: &mut Due) {
         for place in 0..self.env.logs.len() {
+            let (now, log) = (self.env.now, &mut self.env.logs[place]);
+            if log.store.replicas.proposers().len() > 0 {
+                super::outlet::deliver_ahead(log, now, around, self.jetstream.outlet(place, now), self.env.out);
+            }
             let SharedLog { groups, store, .. } = &mut self.env.logs[place];
             let backlog = &|peer| around.link_backlog(peer);
             let next = groups.end_turn(self.env.now, store, &mut ShardLinks { backlog, out: self.env.out });

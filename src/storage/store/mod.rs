@@ -306,7 +306,7 @@ struct ConsumerSlot {
     selected: Option<Box<Selected>>,
     /// What its newest configuration waits for.
     made: Pending,
-    /// It counts and delivers nothing before this is committed: see [`Draft::consumed`].
+    /// It counts and delivers nothing before this is committed: see [`Draft::consumed`], and `delivery/ahead.rs`.
     begins_after: Pending,
     /// What is on its way to the disk.
     marks: VecDeque<(Pending, consumer::Mark)>,

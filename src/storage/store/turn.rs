@@ -125,7 +125,7 @@ impl Store {
 
     /// Whether a consumer has to wait: there is no room for what it delivers, or for its records.
     #[inline]
-    fn is_held_back(&self, key: ConsumerKey) -> bool {
+    pub(super) fn is_held_back(&self, key: ConsumerKey) -> bool {
         self.withholds || !self.streams.has_room_for_records(&self.log, key)
     }
 

@@ -98,7 +98,12 @@ impl Audience {
         self.waiting.push(number);
     }
 
-    /// Takes those that wait for the next message.
+    /// Those that wait for the next message.
+    pub(in crate::storage::store) fn waiting(&self) -> &[u32] {
+        &self.waiting
+    }
+
+    /// Takes those.
     pub(in crate::storage::store) fn take_waiting(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.waiting)
     }

@@ -1,5 +1,6 @@
 //! Lets consumers deliver: finds what they want, hands it out, and records what has happened.
 
+mod ahead;
 pub(super) mod audience;
 pub(super) mod candidates;
 mod counting;

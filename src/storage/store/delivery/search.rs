@@ -26,7 +26,16 @@ pub(super) enum NextMessage {
 impl Reader<'_> {
     /// One message by its number.
     pub(super) fn find(&mut self, key: ConsumerKey, seq: u64) -> NextMessage {
-        let Some(slot) = self.streams.slot(key.stream) else { return NextMessage::Dry };
+        let Some(slot) = self.streams.slot_mut(key.stream) else { return NextMessage::Dry };
+        if seq > slot.stream.last_seq()
+            && seq <= slot.draft.last_seq()
+            && let Some(entry) = slot.consumers.get_mut(&key.number)
+            && let Some(&(pending, _)) = entry.marks.front()
+        {
+            // It was delivered ahead of its commit, and is due again already. It must not pass for removed.
+            entry.begins_after = pending;
+            return NextMessage::Wait(0);
+        }
         let current = slot.consumers.get(&key.number).and_then(|entry| entry.current.clone());
         let Lookup::Found { block, .. } = slot.stream.locate(seq) else { return NextMessage::Dry };
         if let Some(run) = current.as_ref().filter(|run| run.find(seq).is_some()) {

@@ -224,6 +224,12 @@ impl BodyBuilder {
         self.controls[start - 1] = (self.controls.len() - start) as u8;
     }
 
+    /// Those so far.
+    pub(super) fn messages(&self) -> impl Iterator<Item = Record<'_>> {
+        let Self { count, first_seq, last_seq, .. } = *self;
+        Body { count, first_seq, last_seq, messages: &self.messages, ..Body::default() }.messages()
+    }
+
     pub(super) fn count(&self) -> u32 {
         self.count
     }

@@ -145,6 +145,10 @@ impl Leadership {
         self.open_pending = self.open_pending.next();
     }
 
+    pub(in crate::storage::store) fn has_open_messages(&self) -> bool {
+        self.open.count() > 0
+    }
+
     /// What is committed when all that was recorded so far is.
     fn pending(&self) -> Pending {
         let sealed = self.outstanding.back().map_or(Pending::NONE, |(pending, ..)| *pending);
@@ -245,6 +249,15 @@ impl Leadership {
         self.proposals.shrink_to_fit();
         self.outstanding.shrink_to_fit();
         self.unproven.shrink_to_fit();
+    }
+}
+
+impl super::Replica {
+    /// The messages of the entries that are appended and not applied, and then those of the open one.
+    pub(in crate::storage::store) fn uncommitted_messages(&self) -> impl Iterator<Item = Message<'_>> {
+        let open = if let Role::Leader(leader) = &self.role { Some(leader.open.messages()) } else { None };
+        let appended = self.unapplied().flat_map(|entry| Body::of(&entry.data).messages());
+        appended.chain(open.into_iter().flatten()).map(|record| record.message)
     }
 }
 
@@ -436,6 +449,11 @@ impl Replicas {
     /// Every later leader will record the waits of consumers too. One that did not would leave outdated ones standing.
     pub(crate) fn allow_replicated_waits(&mut self) {
         self.may_record_waits = true;
+    }
+
+    /// The leaders that have something to propose.
+    pub(crate) fn proposers(&self) -> impl ExactSizeIterator<Item = StreamId> {
+        self.urgent.iter().copied()
     }
 
     /// Records that have ridden along for long enough are proposed next.
