@@ -8,6 +8,7 @@ mod catalog;
 mod clients;
 mod definitions;
 mod edges;
+mod entries;
 mod extension;
 mod features;
 mod founding;
