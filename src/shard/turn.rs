@@ -189,6 +189,8 @@ impl Shard {
         if !self.peers.is_empty() && !self.router.siblings.is_spilled() {
             self.peers.write(io, &mut self.service);
         }
+        // After the frames: submitting a write takes a while, and a follower's flush has the longer way.
+        self.service.submit_requests(io);
         self.flush_dirty(io);
         self.local.keep_to_budget(io);
         // Writing found connections that are broken or slow, or have caught up: other shards hear of it at once.

@@ -110,6 +110,17 @@ impl ServiceHost {
         }
     }
 
+    /// Begins the reads and writes of files that the service has asked for in this turn.
+    pub(crate) fn submit_requests<I: Io>(&mut self, io: &mut I) {
+        let Some(hosted) = &mut self.hosted else { return };
+        for (log, request) in hosted.requests.drain(..) {
+            if let Request::Commit { id, .. } | Request::Prepare { id, .. } = request {
+                hosted.commits.push((log, id));
+            }
+            io.file(log, request);
+        }
+    }
+
     /// Another configuration is in force: the service is to be told.
     pub(crate) fn configure(&mut self) {
         if let Some(hosted) = &mut self.hosted {
@@ -310,12 +321,6 @@ impl Shard {
         if rounds > 0 {
             self.local.meter.service = hosted.service.memory();
             hosted.service.take_requests(&mut hosted.requests);
-            for (log, request) in hosted.requests.drain(..) {
-                if let Request::Commit { id, .. } | Request::Prepare { id, .. } = request {
-                    hosted.commits.push((log, id));
-                }
-                io.file(log, request);
-            }
         }
         self.service.hosted = Some(hosted);
         rounds > 0
