@@ -83,6 +83,7 @@ impl Gone {
 
 impl Stream {
     /// Whether any stream could have stored a message.
+    #[inline]
     pub(crate) fn could_store(message: &Message<'_>) -> bool {
         (1..config::SEQ_MAX).contains(&message.seq)
             && (1..=SUBJECT_BYTES_MAX).contains(&message.subject.len())

@@ -20,6 +20,7 @@ const SAME_SUBJECT: u8 = 1 << 4;
 const FRAGMENT: u8 = 1 << 5;
 const EXTENSION: u8 = 1 << 6;
 const UNKNOWN: u8 = 1 << 7;
+const USUAL: u8 = SAME_SUBJECT;
 
 /// Most bytes of a message's record beside its subject, reply, headers and payload.
 pub(crate) const RECORD_HEAD_BYTES_MAX: usize = 1 + 8 * VARINT_BYTES_MAX + 8 + 16;
@@ -134,6 +135,7 @@ struct Bounds {
 }
 
 /// Reads the records of a run of messages. `content` is what [`crate::storage::log::Run::content`] returned.
+#[inline]
 #[must_use]
 pub fn records<'a>(content: &'a [u8], entry: &RunEntry) -> Records<'a> {
     let RunEntry { offset, count, first_seq, last_seq, first_time, fragment, .. } = *entry;
@@ -151,32 +153,43 @@ pub(crate) fn records_of_slice<'a>(content: &'a [u8], slice: &Slice, subject: &'
 }
 
 /// Reads `count` whole messages that lie in no run, and whose time begins at zero.
+#[inline]
 pub(crate) fn loose_records(content: &[u8], count: u32, seqs: RangeInclusive<u64>) -> Records<'_> {
     Records::new(content, Bounds { offset: 0, count, last_seq: *seqs.end(), fragment: false }, *seqs.start(), 0)
 }
 
 impl<'a> Records<'a> {
+    #[inline]
     fn new(content: &'a [u8], entry: Bounds, seq: u64, time: Time) -> Self {
         Self { rest: content, content, entry, seq, time, subject: None, seen: 0 }
     }
 
+    /// Inlined, so that each loop keeps its state in registers and computes only the fields that it uses.
+    #[inline(always)]
     fn next_record(&mut self) -> Result<Record<'a>, Defect> {
         let mut reader = Reader::new(self.rest);
         let [flags] = reader.array()?;
+        // The mask changes no value. It gives the usual records a decoder without the tests for other fields.
+        if flags & !USUAL == 0 { self.decode(flags & USUAL, reader) } else { self.decode(flags, reader) }
+    }
+
+    /// `reader` is behind the flags.
+    #[inline(always)]
+    fn decode(&mut self, flags: u8, mut reader: Reader<'a>) -> Result<Record<'a>, Defect> {
         if flags & UNKNOWN != 0 {
             return Err(Defect::Flags(flags.into()));
         }
-        let step = reader.number()?;
-        let time = self.time.wrapping_add(reader.signed()?);
-        let subject_bytes = if flags & SAME_SUBJECT == 0 { reader.number()? } else { 0 };
-        let reply_bytes = if flags & REPLY != 0 { reader.number()? } else { 0 };
-        let headers_bytes = if flags & HEADERS != 0 { reader.number()? } else { 0 };
-        let payload_bytes = reader.number()?;
+        let step = reader.number_inline()?;
+        let time = self.time.wrapping_add(varint::unfold(reader.number_inline()?));
+        let subject_bytes = if flags & SAME_SUBJECT == 0 { reader.number_inline()? } else { 0 };
+        let reply_bytes = if flags & REPLY != 0 { reader.number_inline()? } else { 0 };
+        let headers_bytes = if flags & HEADERS != 0 { reader.number_inline()? } else { 0 };
+        let payload_bytes = reader.number_inline()?;
         let expires = if flags & EXPIRES != 0 { Some(i64::from_le_bytes(reader.array()?)) } else { None };
         let id = if flags & ID != 0 { Some(u128::from_le_bytes(reader.array()?)) } else { None };
         let fragment = if flags & FRAGMENT != 0 {
-            let index = u32::try_from(reader.number()?).map_err(|_| Defect::Fragment)?;
-            let count = u32::try_from(reader.number()?).map_err(|_| Defect::Fragment)?;
+            let index = u32::try_from(reader.number_inline()?).map_err(|_| Defect::Fragment)?;
+            let count = u32::try_from(reader.number_inline()?).map_err(|_| Defect::Fragment)?;
             if index >= count {
                 return Err(Defect::Fragment);
             }
@@ -185,7 +198,7 @@ impl<'a> Records<'a> {
             None
         };
         if flags & EXTENSION != 0 {
-            let bytes = reader.number()?;
+            let bytes = reader.number_inline()?;
             reader.slice(bytes)?;
         }
         let subject = if flags & SAME_SUBJECT == 0 {
@@ -212,7 +225,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Result<Record<'a>, Flaw>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             let complete = self.seen == self.entry.count && self.seq == self.entry.last_seq;

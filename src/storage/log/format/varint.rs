@@ -122,6 +122,25 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// As [`Reader::number`], for hot loops: one or two bytes take no call, and the reader can stay in registers.
+    #[inline(always)]
+    pub(crate) fn number_inline(&mut self) -> Result<u64, ReadError> {
+        let value;
+        (value, self.rest) = match self.rest {
+            [low @ ..0x80, rest @ ..] => (u64::from(*low), rest),
+            [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+            rest => Self::split_long_number(rest)?,
+        };
+        Ok(value)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn split_long_number(bytes: &'a [u8]) -> Result<(u64, &'a [u8]), ReadError> {
+        let mut reader = Self::new(bytes);
+        Ok((reader.long_number()?, reader.rest))
+    }
+
     fn long_number(&mut self) -> Result<u64, ReadError> {
         let mut value = 0;
         for (index, &byte) in self.rest.iter().enumerate().take(VARINT_BYTES_MAX) {
@@ -259,6 +278,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn both_ways_read_the_same_number(bytes in prop::collection::vec(any::<u8>(), 0..12)) {
+            let (mut one, mut other) = (Reader::new(&bytes), Reader::new(&bytes));
+            prop_assert_eq!((one.number(), one.rest()), (other.number_inline(), other.rest()));
+        }
+
         #[test]
         fn comes_back(value: u64, signed: i64, text: Vec<u8>, shift in 0..64_u32) {
             let value = value >> shift;

@@ -14,7 +14,7 @@ use super::{Committed, Replica, Replicator, Role, Unapplied, records};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::branches::{Branch, reach};
 use crate::storage::log::format::varint;
-use crate::storage::log::{Kind, Log, PlacedRun, StreamId, Transaction, Urgency};
+use crate::storage::log::{Kind, Log, PlacedRun, Records, StreamId, Transaction, Urgency};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::cleaning::Cleaner;
 use crate::storage::store::streams::Streams;
@@ -72,11 +72,9 @@ impl StreamSlot {
 
 /// Takes a stream through the messages, removals and configurations of an entry. Returns whether all made sense.
 pub(super) fn replay_changes(stream: &mut Stream, body: &Body<'_>, observer: &mut impl Observer) -> bool {
-    let (mut messages, mut done, mut is_sound) = (body.messages(), 0, true);
+    let (mut messages, mut done, mut is_sound) = (body.records(), 0, true);
     for Control { after, kind, content } in body.controls() {
-        for record in messages.by_ref().take(after.saturating_sub(done) as usize) {
-            stream.replay_message(&record.message, record.bytes, observer);
-        }
+        replay_messages(stream, &mut messages, after.saturating_sub(done), observer);
         done = after;
         match kind {
             Kind::Removal if broken(Rule::RemovalsNotReplayed) => {}
@@ -88,9 +86,16 @@ pub(super) fn replay_changes(stream: &mut Stream, body: &Body<'_>, observer: &mu
             _ => {}
         }
     }
-    messages.for_each(|record| stream.replay_message(&record.message, record.bytes, observer));
+    replay_messages(stream, &mut messages, body.count.saturating_sub(done), observer);
     stream.end_entry(observer);
     is_sound
+}
+
+fn replay_messages(stream: &mut Stream, records: &mut Records<'_>, count: u32, observer: &mut impl Observer) {
+    for _ in 0..count {
+        let Some(Ok(record)) = records.next() else { return };
+        stream.replay_message(&record.message, record.bytes, observer);
+    }
 }
 
 /// Gives a replica the leader's configuration, but for what no update changes.

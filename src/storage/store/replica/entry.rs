@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::storage::log::format::record::{self, Before, Record};
+use crate::storage::log::format::record::{self, Before, Record, Records};
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::{AlignedBuf, Kind, Message};
 use crate::storage::store::decode_meta;
@@ -138,8 +138,13 @@ impl<'a> Body<'a> {
         self.span().is_some_and(|(first, last)| (first..=last).contains(&seq))
     }
 
+    #[inline]
+    pub(super) fn records(&self) -> Records<'a> {
+        record::loose_records(self.messages, self.count, self.first_seq..=self.last_seq)
+    }
+
     pub(super) fn messages(&self) -> impl Iterator<Item = Record<'a>> + use<'a> {
-        record::loose_records(self.messages, self.count, self.first_seq..=self.last_seq).map_while(Result::ok)
+        self.records().map_while(Result::ok)
     }
 
     pub(super) fn controls(&self) -> impl Iterator<Item = Control<'a>> + use<'a> {
@@ -157,8 +162,7 @@ impl<'a> Body<'a> {
                 _ => return false,
             }
         }
-        let mut records = record::loose_records(self.messages, self.count, self.first_seq..=self.last_seq);
-        records.all(|record| record.is_ok_and(|record| Stream::could_store(&record.message)))
+        self.records().all(|record| record.is_ok_and(|record| Stream::could_store(&record.message)))
     }
 }
 
