@@ -3,17 +3,18 @@
 //! Records go, in the order of their arrival, into one buffer; a run is the list of its stretches there. Sealing
 //! gathers each run's stretches behind the index. A batch of one run, the common one of a busy stream, needs no
 //! gathering: room for its head lies before the first record, so that a payload is copied once on its way to the
-//! disk.
+//! disk. That also holds for the records of a Raft entry, which stay where they are until they are gathered.
 
 use std::num::NonZeroU32;
 
+use bytes::Bytes;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
 use super::batch::{BATCH_BYTES_MAX, BATCH_HEAD_BYTES, Head, encode_head};
 use super::codec::{self, Compressor};
 use super::fragment::Fragment;
-use super::record::{Before, FragmentNo, RECORD_HEAD_BYTES_MAX, encode};
+use super::record::{Before, FragmentNo, RECORD_HEAD_BYTES_MAX, Records, encode};
 use super::run::{ENTRY_BYTES, Kind, PlacedRun, RunEntry, Transaction, TransactionPart};
 use super::varint::{self, VARINT_BYTES_MAX};
 use crate::base::subject::is_same;
@@ -74,6 +75,8 @@ struct OpenRun {
     last_time: Time,
     first_stretch: usize,
     last_stretch: usize,
+    /// Records behind its stretches that are not in the arena.
+    shared: Option<Bytes>,
     /// Where the subject of the last record is.
     subject: (u32, u32),
 }
@@ -155,6 +158,26 @@ impl BatchBuilder {
         let bytes = self.append(class, None, first_live, m, None);
         self.commit(part.commits);
         bytes
+    }
+
+    /// Adds the records that follow the [part](BatchBuilder::part) just appended to its run, until that is full or the
+    /// batch has `batch_bytes`, and ends the run. `records` lie in `data`, and the last of all commits the transaction.
+    pub(crate) fn fill_run(&mut self, stream: StreamId, data: &Bytes, records: &mut Records<'_>, batch_bytes: usize) {
+        let index = self.current.expect("a run has grown");
+        let so_far = self.runs[index].bytes;
+        let others = self.index_end() + self.contents - so_far.next_multiple_of(ALIGN);
+        // A batch has its size with the first byte of its last block.
+        let in_batch = (batch_bytes.next_multiple_of(BLOCK_BYTES) + 1).saturating_sub(BLOCK_BYTES + others);
+        let taken = records.take_encoded(RUN_BYTES.min(in_batch).saturating_sub(so_far));
+        if taken.count == 0 {
+            return;
+        }
+        let run = &mut self.runs[index];
+        (run.shared, run.bytes) = (Some(data.slice_ref(taken.bytes)), so_far + taken.bytes.len());
+        (run.count, run.last_seq, run.last_time) = (run.count + taken.count, taken.last_seq, taken.last_time);
+        run.commits = records.is_empty();
+        self.contents += run.bytes.next_multiple_of(ALIGN) - so_far.next_multiple_of(ALIGN);
+        self.end_run(stream);
     }
 
     /// Appends a message that cleaning moves, and which was first in the batch at `birth`.
@@ -281,7 +304,7 @@ impl BatchBuilder {
         assert!(bytes <= BATCH_BYTES_MAX, "a batch of {bytes} bytes");
         into.clear();
         let content_end = self.index_end() + self.contents;
-        let gathers = self.runs.len() != 1;
+        let gathers = !matches!(self.runs[..], [OpenRun { shared: None, .. }]);
         if gathers {
             into.reserve(bytes);
             into.pad_to(self.index_end());
@@ -317,6 +340,9 @@ impl BatchBuilder {
         while let Some(Stretch { start, end, next }) = stretch {
             into.extend_from_slice(&self.arena[start as usize..end as usize]);
             stretch = next.map(|next| self.stretches[next.get() as usize]);
+        }
+        if let Some(shared) = &run.shared {
+            into.extend_from_slice(shared);
         }
         begins
     }

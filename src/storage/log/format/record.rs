@@ -4,7 +4,9 @@
 
 use std::ops::RangeInclusive;
 
+use super::builder::RECORD_BYTES_MAX;
 use super::flaw::{Defect, Flaw};
+use super::fragment::needs_fragments;
 use super::run::RunEntry;
 use super::varint::{self, Reader, VARINT_BYTES_MAX};
 use crate::storage::log::aligned::AlignedBuf;
@@ -114,7 +116,7 @@ fn copy(out: &mut [u8], at: usize, bytes: &[u8]) -> usize {
 ///
 /// Ends after the first flaw. Makes sure that sequence numbers rise from the first to the last that the entry announces
 /// and that as many records are there as it says.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Records<'a> {
     rest: &'a [u8],
     content: &'a [u8],
@@ -123,6 +125,15 @@ pub struct Records<'a> {
     time: Time,
     subject: Option<&'a [u8]>,
     seen: u32,
+}
+
+/// Neighbouring records as they are encoded. They make sense only behind the record that they have followed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EncodedRecords<'a> {
+    pub(super) bytes: &'a [u8],
+    pub(super) count: u32,
+    pub(super) last_seq: u64,
+    pub(super) last_time: Time,
 }
 
 /// What records are held against: as in [`RunEntry`].
@@ -162,6 +173,25 @@ impl<'a> Records<'a> {
     #[inline]
     fn new(content: &'a [u8], entry: Bounds, seq: u64, time: Time) -> Self {
         Self { rest: content, content, entry, seq, time, subject: None, seen: 0 }
+    }
+
+    /// Whether none is left.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    /// Takes records until they have at least so many bytes, or the next one has a flaw or is too large for a run.
+    pub(super) fn take_encoded(&mut self, bytes: usize) -> EncodedRecords<'a> {
+        let fits = |record: Record<'_>| {
+            !needs_fragments(&record.message) && record.bytes as usize <= RECORD_HEAD_BYTES_MAX + RECORD_BYTES_MAX
+        };
+        let (start, seen, mut ahead) = (self.rest, self.seen, self.clone());
+        let left = start.len().saturating_sub(bytes);
+        while ahead.rest.len() > left && ahead.next_record().is_ok_and(fits) {
+            *self = Self { content: self.content, entry: self.entry, ..ahead };
+        }
+        let bytes = &start[..start.len() - self.rest.len()];
+        EncodedRecords { bytes, count: self.seen - seen, last_seq: self.seq, last_time: self.time }
     }
 
     /// Inlined, so that each loop keeps its state in registers and computes only the fields that it uses.

@@ -1,5 +1,6 @@
 //! Appending: messages and control records go into the open batch.
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Full, Log};
@@ -9,6 +10,7 @@ use crate::storage::log::durable::Pending;
 use crate::storage::log::format::builder::{RECORD_BYTES_MAX, RUN_BYTES};
 use crate::storage::log::format::codec::Compressor;
 use crate::storage::log::format::fragment::{fragments, needs_fragments};
+use crate::storage::log::format::record::Records;
 use crate::storage::log::format::run::{Kind, RunEntry, Transaction, TransactionPart, Urgency};
 use crate::storage::log::ids::{Position, StreamId};
 use crate::storage::log::message::Message;
@@ -62,7 +64,7 @@ impl Log {
     #[inline]
     pub(crate) fn entry(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
         if entry.messages.len() > 1 || entry.messages.iter().any(needs_fragments) {
-            return self.transaction(now, entry, record_bytes).1;
+            return self.transaction(now, entry, record_bytes);
         }
         self.short_entry(now, entry, record_bytes)
     }
@@ -72,7 +74,7 @@ impl Log {
     pub(crate) fn short_entry(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
         let Entry { stream, first_live, messages, controls, urgency } = *entry;
         if controls.iter().map(|control| control.content.len()).sum::<usize>() > RUN_BYTES {
-            return self.transaction(now, entry, record_bytes).1;
+            return self.transaction(now, entry, record_bytes);
         }
         self.batches.open().messages(stream, first_live, messages, |bytes| record_bytes.push(bytes));
         for Control { of, kind, content } in controls {
@@ -81,17 +83,39 @@ impl Log {
         self.appended(now, urgency)
     }
 
-    /// Appends an entry of a replica: its record, and its messages.
+    /// Appends an entry of a replica as one transaction: its record, and its messages, which lie in `data`. Only the first
+    /// message of each run is encoded again, as it cannot refer to the one before.
+    ///
+    /// # Panics
+    /// If one of the messages has a flaw.
     pub(crate) fn raft_entry(
         &mut self,
         now: &Clock,
         of: StreamId,
         content: &[u8],
-        messages: &[Message<'_>],
+        data: &Bytes,
+        mut messages: Records<'_>,
     ) -> (Transaction, Pending) {
-        let controls = &[Control { of, kind: Kind::RaftMark, content }];
-        let entry = Entry { stream: of, first_live: 0, messages, controls, urgency: Urgency::Now };
-        self.transaction(now, &entry, &mut RecordBytes::with_capacity(messages.len()))
+        let (transaction, mut pending) = (self.commits.new_transaction(), self.pending());
+        let mut shares = content.chunks(CHUNK_BYTES).peekable();
+        while let Some(share) = shares.next() {
+            let part = TransactionPart { transaction, commits: shares.peek().is_none() && messages.is_empty() };
+            self.batches.open().control_part(of, Kind::RaftMark, part, share);
+            pending = self.appended(now, Urgency::Now);
+        }
+        while let Some(record) = messages.next() {
+            let message = record.expect("entries are checked before they are appended").message;
+            let part = TransactionPart { transaction, commits: messages.is_empty() };
+            if needs_fragments(&message) {
+                pending = self.large_part(now, of, 0, part, &message).0;
+            } else {
+                let batch_bytes = self.batches.open_bytes_max();
+                self.batches.open().part(of, 0, part, &message);
+                self.batches.open().fill_run(of, data, &mut messages, batch_bytes);
+                pending = self.appended(now, Urgency::Now);
+            }
+        }
+        (transaction, pending)
     }
 
     /// What is appended next begins another batch.
@@ -107,12 +131,7 @@ impl Log {
     }
 
     /// Messages come last, so that the run which completes the transaction is one that streams are told the place of.
-    fn transaction(
-        &mut self,
-        now: &Clock,
-        entry: &Entry<'_>,
-        record_bytes: &mut RecordBytes,
-    ) -> (Transaction, Pending) {
+    fn transaction(&mut self, now: &Clock, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
         let Entry { stream, first_live, messages, controls, urgency } = *entry;
         let transaction = self.commits.new_transaction();
         let shares = || {
@@ -130,11 +149,7 @@ impl Log {
         }
         for message in messages {
             let bytes = if needs_fragments(message) {
-                // A run holds parts of one message only.
-                self.batches.open().end_run(stream);
-                let unmoved = Moved { stream, births: &[], first_live };
-                let (after, bytes) = self.fragments(now, unmoved, next_part(), message, None);
-                self.batches.open().end_run(stream);
+                let (after, bytes) = self.large_part(now, stream, first_live, next_part(), message);
                 pending = after;
                 bytes
             } else {
@@ -144,7 +159,23 @@ impl Log {
             };
             record_bytes.push(bytes);
         }
-        (transaction, pending)
+        pending
+    }
+
+    /// Appends a message of a transaction that needs fragments; also returns the bytes of their records.
+    fn large_part(
+        &mut self,
+        now: &Clock,
+        stream: StreamId,
+        first_live: u64,
+        part: TransactionPart,
+        message: &Message<'_>,
+    ) -> (Pending, u32) {
+        // A run holds parts of one message only.
+        self.batches.open().end_run(stream);
+        let appended = self.fragments(now, Moved { stream, births: &[], first_live }, part, message, None);
+        self.batches.open().end_run(stream);
+        appended
     }
 
     /// Appends live messages of a segment that is being cleaned, as a run of their own: as many as that takes, which is
@@ -220,7 +251,7 @@ impl Log {
         };
         let entry =
             Entry { stream: of, first_live: 0, messages: &[], controls: &[Control { of, kind, content }], urgency };
-        self.transaction(now, &entry, &mut RecordBytes::new()).1
+        self.transaction(now, &entry, &mut RecordBytes::new())
     }
 
     /// Somebody waits for `pending`: records that would ride along with a later commit get one of their own.

@@ -55,6 +55,10 @@ impl Batches {
         &mut self.open
     }
 
+    pub(super) fn open_bytes_max(&self) -> usize {
+        self.open_bytes_max
+    }
+
     /// Returns what covers the records that the open batch has taken, and whether it is to be closed for its size.
     #[inline]
     pub(super) fn appended(&mut self, now: &Clock, urgency: Urgency) -> (Pending, bool) {

@@ -1,8 +1,9 @@
-//! No two segments share a file, and no two logs count on the same space.
+//! No two segments share a file, and no two logs count on the same space. Copied records equal encoded ones.
 
 use super::*;
-use crate::storage::log::Message;
+use crate::storage::log::format::record::{self, Before};
 use crate::storage::log::segments::{Segment, Spare};
+use crate::storage::log::{AlignedBuf, Message, RECORD_BYTES_MAX};
 
 #[test]
 #[should_panic(expected = "Slot(3) is spare, and a segment in use lies in it")]
@@ -76,4 +77,60 @@ fn an_idle_log_claims_nothing() {
     other.join(Arc::clone(log.free_space()));
     log.set_free_space(0);
     assert_eq!((fill(&mut log), other.is_contended()), (0, false));
+}
+
+/// The bytes of the commits that bring a log to rest.
+fn committed_bytes(mut log: Log, clock: &Clock) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while !log.is_at_rest() {
+        let mut requests = Vec::new();
+        log.end_turn(clock, &mut requests);
+        assert!(!requests.is_empty(), "the log asks for files until it can commit");
+        for request in requests {
+            if let Request::Commit { data, .. } = &request {
+                data.iter().for_each(|batch| bytes.extend_from_slice(batch));
+            }
+            log.completed(clock, request.id(), Outcome::Done, &mut Vec::new());
+        }
+    }
+    bytes
+}
+
+#[test]
+fn an_entry_of_a_replica_is_written_as_a_transaction_of_its_messages() {
+    let (clock, of, filler) = (Clock::at(1), StreamId::new(1).unwrap(), vec![7; 2 * RECORD_BYTES_MAX]);
+    for seed in 0..12 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let [mut copied, mut encoded] = [(); 2].map(|()| Log::create(LogId(0), StoreId([7; 16]), Options::default()));
+        let mut seq = 0;
+        for count in [1, 0, 2, 5000, 3, 700] {
+            let messages = Vec::from_iter((0..count).map(|_| {
+                seq += random.u64(1..3);
+                let is_large = random.u32(..=count) == 0;
+                let size = if is_large { RECORD_BYTES_MAX - random.usize(..4) } else { random.usize(..300) };
+                let (subject, id) = (&b"ab"[random.usize(..2)..], random.bool().then_some(9));
+                Message { seq, time: random.i64(..), subject, id, payload: &filler[..size], ..Message::default() }
+            }));
+            let [first, last] = [messages.first(), messages.last()].map(|message| message.map_or(0, |it| it.seq));
+            let (mut bytes, mut earlier) = (AlignedBuf::new(), Message { seq: first, ..Message::default() });
+            for message in &messages {
+                let Message { seq, time, subject, .. } = mem::replace(&mut earlier, *message);
+                record::encode(
+                    &mut bytes,
+                    Before { seq, time, same_subject: subject == message.subject },
+                    message,
+                    None,
+                );
+            }
+            // With fewer messages, only a large record makes an ordinary entry a transaction.
+            let content = &filler[..if count < 2 { 130_000 } else { 20 }];
+            let data = Bytes::from_owner(bytes);
+            let records = record::loose_records(&data, count, first..=last);
+            let (_, pending) = copied.raft_entry(&clock, of, content, &data, records);
+            let controls = &[Control { of, kind: Kind::RaftMark, content }];
+            let entry = Entry { stream: of, first_live: 0, messages: &messages, controls, urgency: Urgency::Now };
+            assert_eq!(pending, encoded.entry(&clock, &entry, &mut RecordBytes::new()), "seed {seed}");
+        }
+        assert!(committed_bytes(copied, &clock) == committed_bytes(encoded, &clock), "seed {seed}");
+    }
 }

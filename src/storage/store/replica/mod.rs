@@ -652,10 +652,10 @@ impl Replicator<'_> {
                 // An index tells runs with the same numbers apart by their batches.
                 self.log.end_batch();
             }
-            let messages = Vec::from_iter(body.messages().map(|record| record.message));
-            let (transaction, after) = self.log.raft_entry(now, of, &records::entry(id, before.term, &body), &messages);
+            let record = records::entry(id, before.term, &body);
+            let (transaction, after) = self.log.raft_entry(now, of, &record, &entry.data, body.records());
             pending = after;
-            if !messages.is_empty() {
+            if body.count > 0 {
                 (unapplied.transaction, unapplied.runs) = (Some(transaction), None);
             }
         }
