@@ -1,8 +1,12 @@
 //! Building the index of a segment from its file. That takes long, so it is not done on a shard.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use foldhash::fast::RandomState;
+use indexmap::IndexMap;
+use smallvec::SmallVec;
 
 use super::{Bloom, Directory, Header, Part, Section, Sizes, Slice, SubjectHash, SubjectPart, fence};
 use crate::storage::log::aligned::AlignedBuf;
@@ -42,7 +46,7 @@ pub struct Source {
     pub(crate) batches: Vec<(u32, Bytes)>,
 }
 
-/// A message, with the places of its subject and its sizes in [`Gathered::texts`].
+/// A message, with the places of its subject and its sizes in [`Gathered::texts`]. Neighbours share equal ones.
 #[derive(Clone, Copy, Debug)]
 struct Listed {
     seq: u64,
@@ -75,7 +79,7 @@ pub fn build(files: &mut impl Files, slot: Slot, source: &Source) -> Result<Alig
     let Source { log, store_tag, segment, end, is_sealed, ref batches } = *source;
     let (mut gathered, mut last_batch, mut has_met_seal) = (Gathered::default(), None, false);
     // `window` holds the file from `at` on, beginning at `used`.
-    let (mut window, mut used, mut at) = (Vec::new(), 0, BLOCK_BYTES as u32);
+    let (mut window, mut used, mut at) = (Cow::<[u8]>::default(), 0, BLOCK_BYTES as u32);
     while at < end && !has_met_seal && gathered.listed_bytes + gathered.texts.len() < MEMORY_MAX {
         let expect = Expect { log, store_tag, position: Position::new(segment, at), next: None };
         match parse(&window[used..], &expect) {
@@ -89,10 +93,16 @@ pub fn build(files: &mut impl Files, slot: Slot, source: &Source) -> Result<Alig
                 (used, at) = (used + batch.bytes() as usize, at + batch.bytes());
             }
             Err(Flaw { defect: Defect::Short { .. }, .. }) => {
-                window.drain(..std::mem::take(&mut used));
-                let from = at + window.len() as u32;
+                let from = at + (window.len() - used) as u32;
                 let next = batches.get(batches.partition_point(|(offset, _)| *offset < from));
-                if let Some((_, batch)) = next.filter(|(offset, _)| *offset == from) {
+                let in_memory = next.filter(|(offset, _)| *offset == from).map(|(_, batch)| &batch[..]);
+                if let Some(batch) = in_memory.filter(|_| from == at) {
+                    (window, used) = (Cow::Borrowed(batch), 0);
+                    continue;
+                }
+                let window = window.to_mut();
+                window.drain(..std::mem::take(&mut used));
+                if let Some(batch) = in_memory {
                     window.extend_from_slice(batch);
                     continue;
                 }
@@ -138,26 +148,29 @@ impl Gathered {
         let (listed, slices) = self.streams.entry(entry.stream.expect("messages are of a stream")).or_default();
         let counts = (listed.len(), slices.len());
         let (mut at, mut before, mut subject_before) = (0, (entry.first_seq, entry.first_time), &b""[..]);
-        for record in records(&content, entry).take(if entry.fragment { 1 } else { usize::MAX }) {
+        let (mut subject, mut sizes) = (listed.last().map(|earlier| earlier.subject), None);
+        for record in records(&content, entry) {
             let Record { message, bytes, .. } = record?;
             // A record that leaves its subject out has the very bytes of the one before.
             let repeats = at > 0 && std::ptr::eq(message.subject, subject_before);
-            let earlier = listed.last().map(|earlier| earlier.subject);
-            let subject =
-                earlier.filter(|at| repeats || text(&self.texts, *at) == message.subject).unwrap_or_else(|| {
-                    let at = self.texts.len() as u32;
-                    put_bytes(&mut self.texts, message.subject);
-                    at
-                });
-            listed.push(Listed { seq: message.seq, subject, sizes: self.texts.len() as u32 });
-            Sizes::encode((!entry.fragment).then_some(Detail::of(&message, bytes).sizes), &mut self.texts);
+            let known = subject.filter(|known| repeats || at == 0 && text(&self.texts, *known) == message.subject);
+            let subject = *subject.insert(known.unwrap_or_else(|| put_subject(&mut self.texts, message.subject)));
+            if entry.fragment {
+                listed.push(Listed { seq: message.seq, subject, sizes: put_sizes(&mut self.texts, None) });
+                break;
+            }
+            let own = Detail::of(&message, bytes).sizes;
+            let sizes = match sizes {
+                Some((earlier, place)) if earlier == own => place,
+                _ => sizes.insert((own, put_sizes(&mut self.texts, Some(own)))).1,
+            };
+            listed.push(Listed { seq: message.seq, subject, sizes });
             let most = if is_compressed { usize::MAX } else { SLICE_BYTES.max(SLICE_SUBJECTS * message.subject.len()) };
             match slices[counts.1..].last_mut().filter(|slice| (slice.content.bytes + bytes) as usize <= most) {
                 Some(slice) => {
                     (slice.last_seq, slice.count) = (message.seq, slice.count + 1);
                     slice.content.bytes += bytes;
                 }
-                None if entry.fragment => {}
                 None => slices.push(Slice {
                     first_seq: message.seq,
                     last_seq: message.seq,
@@ -183,8 +196,27 @@ impl Gathered {
     }
 }
 
+/// Returns its place.
+fn put_subject(texts: &mut Vec<u8>, subject: &[u8]) -> u32 {
+    let at = texts.len();
+    put_bytes(texts, subject);
+    at as u32
+}
+
+/// Appends sizes as a posting has them, and returns their place.
+fn put_sizes(texts: &mut Vec<u8>, sizes: Option<Sizes>) -> u32 {
+    let at = texts.len();
+    // Four numbers are shorter than 128 bytes, so their length takes one.
+    texts.push(0);
+    Sizes::encode(sizes, texts);
+    texts[at] = (texts.len() - at - 1) as u8;
+    at as u32
+}
+
+#[inline(always)]
 fn text(texts: &[u8], at: u32) -> &[u8] {
-    Reader::new(&texts[at as usize..]).bytes().expect("a subject was put there")
+    let mut reader = Reader::new(&texts[at as usize..]);
+    reader.number_inline().and_then(|bytes| reader.slice(bytes)).expect("a text was put there")
 }
 
 impl Writer {
@@ -205,7 +237,7 @@ impl Writer {
             }
             is_same
         });
-        let mut rest = &mut listed[..];
+        let mut rest = &listed[..];
         while !rest.is_empty() {
             let (mut bytes, mut before) = (0, u32::MAX);
             let fits = |message: &&Listed| {
@@ -216,26 +248,30 @@ impl Writer {
                 has_room
             };
             let count = rest.iter().take(SECTION_MESSAGES).take_while(fits).count();
-            let (section, behind) = rest.split_at_mut(count);
+            let (section, behind) = rest.split_at(count);
             self.add_section(stream, section, texts);
             rest = behind;
         }
     }
 
-    fn add_section(&mut self, stream: StreamId, listed: &mut [Listed], texts: &[u8]) {
+    fn add_section(&mut self, stream: StreamId, listed: &[Listed], texts: &[u8]) {
         let (first_seq, last_seq) = (listed[0].seq, listed[listed.len() - 1].seq);
-        let subject_of = |message: &Listed| text(texts, message.subject);
-        listed.sort_by(|one, other| subject_of(one).cmp(subject_of(other)));
+        // Grouping comes first, so that sorting compares subjects, and not each of their messages.
+        let mut by_subject = IndexMap::<&[u8], SmallVec<[&[Listed]; 1]>, RandomState>::default();
+        for neighbours in listed.chunk_by(|one, next| one.subject == next.subject) {
+            by_subject.entry(text(texts, neighbours[0].subject)).or_default().push(neighbours);
+        }
+        let mut by_subject = Vec::from_iter(&by_subject);
+        by_subject.sort_by_key(|(subject, _)| **subject);
         let start = self.directory.subject_parts.len();
         let (mut part, mut postings, mut first, mut last) = (Vec::new(), Vec::new(), &b""[..], &b""[..]);
-        for messages in listed.chunk_by(|one, next| subject_of(one) == subject_of(next)) {
-            let (subject, mut seq) = (subject_of(&messages[0]), first_seq);
+        for (&subject, messages) in by_subject {
+            let mut seq = first_seq;
             self.subjects.push((SubjectHash::new(stream, subject), first_seq));
             postings.clear();
-            for message in messages {
+            for message in messages.iter().copied().flatten() {
                 put(&mut postings, message.seq - std::mem::replace(&mut seq, message.seq));
-                let sizes = Sizes::decode(&mut Reader::new(&texts[message.sizes as usize..]));
-                Sizes::encode(sizes.expect("sizes were put there"), &mut postings);
+                postings.extend_from_slice(text(texts, message.sizes));
             }
             if !part.is_empty() && part.len() + subject.len() + postings.len() > PART_BYTES {
                 self.add_subject_part(&mut part, first, last);

@@ -117,6 +117,28 @@ fn the_bloom_filter_allows_what_is_there_and_little_else() {
 }
 
 #[test]
+fn postings_have_the_sizes_of_their_records() {
+    let messages = Vec::from_iter((1..).zip(["a", "a", "a", "bbb", "a", "c"].map(str::to_owned)));
+    let (file, _, directory) = Segment::of(&messages).index();
+    let (part, mut found) = (directory.subject_parts[0].part.within(&file, 0).unwrap(), Vec::new());
+    directory.sections[0].visit(part, &[b">"[..].into()], |_, posting| found.push(posting)).unwrap();
+    let posting = |(seq, record)| Posting { seq, sizes: Some(Sizes { record, reply: 0, headers: 0, payload: 3 }) };
+    assert_eq!(found, [(1, 9), (2, 7), (3, 7), (5, 9), (4, 11), (6, 9)].map(posting));
+}
+
+#[test]
+fn batches_in_memory_give_the_same_index() {
+    let mut segment = Segment::of(&Vec::from_iter((1..5000).map(|seq| (seq, format!("a.{}", seq % 7)))));
+    let (from_disk, ..) = segment.index();
+    for read_every in [2, 3, 1000] {
+        let blocks = segment.0.chunks(BLOCK_BYTES).enumerate().filter(|(number, _)| number % read_every != 0);
+        let batches = blocks.map(|(number, block)| ((number * BLOCK_BYTES) as u32, Bytes::copy_from_slice(block)));
+        let source = Source { end: segment.0.len() as u32, batches: batches.collect(), ..SOURCE };
+        assert!(build(&mut segment, Slot(0), &source).unwrap()[..] == from_disk[..], "{read_every}");
+    }
+}
+
+#[test]
 fn of_two_messages_with_one_number_the_later_counts() {
     let messages = [(1, "kept"), (2, "torn"), (3, "torn"), (2, "kept")].map(|(seq, subject)| (seq, subject.to_owned()));
     let (file, _, directory) = Segment::of(&messages).index();
