@@ -1,6 +1,7 @@
 //! Files: the note of the newest segment, and files made ready ahead of need.
 
 use super::RETRY_NS;
+use super::written::WriteStatistics;
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::note::Note;
 use crate::storage::log::format::segment::StoreId;
@@ -8,10 +9,6 @@ use crate::storage::log::free_space::Claim;
 use crate::storage::log::ids::{LogId, SegmentNo};
 use crate::storage::log::request::{DiskFault, Outcome, Request, RequestId, RequestIds};
 use crate::storage::log::segments::Segments;
-
-/// For commits of this size it does not pay to fill files with zeros ahead: that writes everything twice, and what it
-/// saves is not worth it any more.
-const BULK_BYTES: u64 = 256 << 10;
 
 /// Writes one note at a time, each of a later segment than the one on disk names.
 #[derive(Debug)]
@@ -73,13 +70,12 @@ pub(super) struct FilePreparer {
 }
 
 impl FilePreparer {
-    /// Commits have `commit_bytes` on average.
     pub(super) fn ask(
         &mut self,
         now: &Clock,
         segments: &mut Segments,
         claim: &Claim,
-        commit_bytes: u64,
+        statistics: &WriteStatistics,
         ids: &mut RequestIds,
     ) -> Option<Request> {
         if segments.is_preparing() || self.prepare_at.is_some_and(|at| now.tick() < at) {
@@ -100,7 +96,12 @@ impl FilePreparer {
             self.prepare_at = Some(now.tick() + RETRY_NS);
             return None;
         };
-        Some(Request::Prepare { id, slot: spare.slot, bytes: spare.bytes, fill: is_old || commit_bytes < BULK_BYTES })
+        Some(Request::Prepare {
+            id,
+            slot: spare.slot,
+            bytes: spare.bytes,
+            fill: is_old || statistics.is_zeroing_worthwhile(),
+        })
     }
 
     pub(super) fn failed(&mut self, now: &Clock, fault: DiskFault, segments: &mut Segments) {

@@ -304,7 +304,7 @@ impl Log {
         self.hurry_retired(now);
         let Self { segments, request_ids: ids, .. } = self;
         requests.extend(self.note.ask(now, self.id, self.store, self.commits.tail().segment, segments, ids));
-        requests.extend(self.preparer.ask(now, segments, &self.claim, self.statistics.commit_bytes, ids));
+        requests.extend(self.preparer.ask(now, segments, &self.claim, &self.statistics, ids));
         requests.extend(self.start_commit(now));
         self.measure_room();
     }
