@@ -11,8 +11,9 @@ use super::{Birth, GroupId, Groups, Limits, Transport, split};
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::storage::consumer::{self, Delivery, Target};
-use crate::storage::log::{self, Durable, LogId, Outcome, StoreId};
-use crate::storage::store::{ConsumerKey, EntryId, Notice, Options, Outlet, RaftEntry, Store, Supply};
+use crate::storage::log::format::record::{self, Before};
+use crate::storage::log::{self, AlignedBuf, Durable, LogId, Outcome, StoreId};
+use crate::storage::store::{ConsumerKey, EntryId, Notice, Options, Outlet, RECORDS, RaftEntry, Store, Supply};
 use crate::storage::stream::{self, Inbound};
 
 const GROUP: GroupId = GroupId { place: 5, number: 9 };
@@ -227,6 +228,45 @@ fn a_frame_is_split_by_logs() {
     assert_eq!(Vec::from_iter(parts.iter().map(|(log, _)| log.0)), [0, 1]);
     assert_eq!(items(&parts[0].1), Some((SENDER, vec![message(2, b"a"), message(4, b"c")])));
     assert_eq!(items(&parts[1].1), Some((SENDER, vec![message(3, b"b"), Item::Pulse(LogId(1))])));
+}
+
+#[test]
+fn a_follower_applies_large_entries_while_it_writes_the_next() {
+    for (size, applied_at_once) in [(100, 1), (50_000, 0)] {
+        let (now, store) = (&Clock::at(1), &mut Store::create(LogId(0), StoreId([1; 16]), Options::default()));
+        let groups = &mut Groups::open(LogId(0), store, Limits::default(), Rng::with_seed(1));
+        groups.start(now, store, server(1));
+        let of = groups.create(now, store, GROUP, &[2, 1, 3].map(server), Birth::Fresh, stream::Config::default(), b"");
+        groups.link_changed(now, store, server(2), true);
+        let append = |previous: EntryId| {
+            let (seq, payload, mut data) = (previous.index + 1, &vec![0; size][..], AlignedBuf::new());
+            data.extend_from_slice(&[RECORDS, 1, seq as u8, seq as u8, 0]);
+            let message = log::Message { seq, subject: b"s", payload, ..log::Message::default() };
+            record::encode(&mut data, Before { seq, time: 0, same_subject: false }, &message, None);
+            let entries = vec![RaftEntry { id: EntryId { term: 2, index: seq }, data: Bytes::from_owner(data) }];
+            let body = Body::Append { previous, commit: previous.index, shared: 0, entries };
+            frame_of(SENDER, &[(GROUP.place, &encoded(Message { term: 2, body }))])
+        };
+        let turn = |groups: &mut Groups, store: &mut Store| {
+            groups.begin_turn(now, store);
+            let (again, mut requests) = (groups.end_turn(now, store, &mut Nowhere).again, Vec::new());
+            store.turn(now, &mut Nowhere, &mut requests);
+            while groups.take_event().is_some() {}
+            (again, requests)
+        };
+        groups.receive(now, store, server(2), &append(ORIGIN));
+        for _ in 0..20 {
+            for request in turn(groups, store).1 {
+                store.completed(now, request.id(), Outcome::Done, &mut Nowhere);
+            }
+        }
+        groups.receive(now, store, server(2), &append(EntryId { term: 2, index: 1 }));
+        let (again, _) = turn(groups, store);
+        assert!(store.log().is_writing());
+        assert_eq!((store.stream(of).unwrap().last_seq(), again), (applied_at_once, applied_at_once == 0));
+        turn(groups, store);
+        assert_eq!(store.stream(of).unwrap().last_seq(), 1);
+    }
 }
 
 /// Messages that no correct peer would send in this order, and some with changed bytes.

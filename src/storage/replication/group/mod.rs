@@ -21,6 +21,7 @@ mod stranded;
 
 use std::collections::VecDeque;
 use std::mem::discriminant;
+use std::ops::Range;
 
 use smallvec::SmallVec;
 
@@ -47,6 +48,10 @@ use receiving::Receiving;
 pub(super) use repair::Repairer;
 pub(super) use sending::Load;
 use space::Blockage;
+
+/// Entries that a follower applies [a turn later](Group::writes_before_applying). Fewer are not worth a turn; the end
+/// bounds what piles up if each turn has something to write.
+const DEFERRED_BYTES: Range<usize> = 16 << 10..1 << 20;
 
 /// What the groups of a log have in common.
 #[derive(Debug)]
@@ -351,7 +356,11 @@ impl Group {
             return wants;
         }
         self.note_flushes(cx);
-        self.apply(cx);
+        if self.writes_before_applying(cx) {
+            wants.again = true;
+        } else {
+            self.apply(cx);
+        }
         self.review_doubt(cx, &mut wants);
         if self.is_superseded {
             return Wants::default();
@@ -604,6 +613,19 @@ impl Group {
             let _ = cx.common.links.send(to, self.address(cx), message);
         }
         true
+    }
+
+    /// Whether a follower leaves applying to the next turn, when its disk is at work. It learns of a commit with the next
+    /// entries, and the leader waits only for the flush of those.
+    fn writes_before_applying(&self, cx: &Context<'_>) -> bool {
+        let entries = self.node.entries();
+        let follows = self.leading.is_none() && self.doubt.is_none();
+        if !follows || !entries.has_unwritten() || cx.store.log().is_writing() || self.is_memory(cx) {
+            return false;
+        }
+        let index = self.node.applicable();
+        let applicable = entries.after(entries.applied()).take_while(|entry| entry.id.index <= index);
+        DEFERRED_BYTES.contains(&applicable.map(|entry| entry.data.len()).sum())
     }
 
     /// Lets the store apply what is committed. Returns whether it has got further.
