@@ -27,6 +27,8 @@ struct Node {
 }
 
 const ROOT: u64 = 0;
+/// Comparing so many bytes of a token takes about as long as visiting a node.
+const STEP_BYTES: usize = 256;
 
 impl<T: AsRef<[u8]>> FromIterator<T> for OverlapSet {
     fn from_iter<I: IntoIterator<Item = T>>(patterns: I) -> Self {
@@ -42,8 +44,8 @@ impl OverlapSet {
         let (mut parent, mut tokens) = (ROOT, tokens(pattern).peekable());
         while let Some(token) = tokens.next() {
             self.last_id += 1;
-            let node =
-                self.nodes.entry((parent, token.into())).or_insert(Node { id: self.last_id, patterns: 0, ends: 0 });
+            let key = (parent, Token::from_slice(token));
+            let node = self.nodes.entry(key).or_insert(Node { id: self.last_id, patterns: 0, ends: 0 });
             node.patterns += 1;
             node.ends += usize::from(tokens.peek().is_none());
             parent = node.id;
@@ -54,7 +56,7 @@ impl OverlapSet {
     pub(crate) fn remove(&mut self, pattern: &[u8]) {
         let (mut parent, mut tokens) = (ROOT, tokens(pattern).peekable());
         while let Some(token) = tokens.next() {
-            let key = (parent, token.into());
+            let key = (parent, Token::from_slice(token));
             let node = self.nodes.get_mut(&key).expect("the pattern was added");
             node.patterns -= 1;
             node.ends -= usize::from(tokens.peek().is_none());
@@ -71,19 +73,24 @@ impl OverlapSet {
         self.overlaps_within(pattern, &mut steps) == Some(true)
     }
 
-    /// The same, taking a step for each node that is visited; `None` if the steps run out.
+    /// The same, taking a step for each node that is visited, and more for long tokens; `None` if the steps run out.
     pub(crate) fn overlaps_within(&self, pattern: &[u8], steps: &mut usize) -> Option<bool> {
         let mut reached = vec![&Node { id: ROOT, patterns: 0, ends: 0 }];
         for token in tokens(pattern) {
+            *steps = steps.checked_sub(reached.len() * (token.len() / STEP_BYTES))?;
+            let [mut literal, mut one, mut rest] = [token, ONE, REST].map(|it| (ROOT, Token::from_slice(it)));
             for Node { id, .. } in std::mem::take(&mut reached) {
-                let child = |token: &[u8]| self.nodes.get(&(*id, token.into()));
+                let child = |key: &mut (u64, Token)| {
+                    key.0 = *id;
+                    self.nodes.get(key)
+                };
                 let children = || self.nodes.range((*id, Token::new())..(id + 1, Token::new())).map(|(_, node)| node);
                 match token {
-                    _ if child(REST).is_some() => return Some(true),
+                    _ if child(&mut rest).is_some() => return Some(true),
                     REST if children().next().is_some() => return Some(true),
                     REST => {}
                     ONE => reached.extend(children()),
-                    _ => reached.extend([token, ONE].into_iter().filter_map(child)),
+                    _ => reached.extend([&mut literal, &mut one].into_iter().filter_map(child)),
                 }
             }
             if reached.is_empty() {
@@ -109,6 +116,15 @@ mod tests {
         assert!(set.overlaps(pattern.as_bytes()));
         set.remove(pattern.as_bytes());
         assert!(!set.overlaps(b">"));
+    }
+
+    #[test]
+    fn a_long_token_takes_steps_for_each_node_that_it_is_looked_up_in() {
+        let set = OverlapSet::from_iter((0..100).map(|it| it.to_string()));
+        let within = |token_bytes, mut steps| {
+            set.overlaps_within(format!("*.{}", "x".repeat(token_bytes)).as_bytes(), &mut steps)
+        };
+        assert_eq!([within(10, 100), within(10_000, 100), within(10_000, 10_000)], [Some(false), None, Some(false)]);
     }
 
     /// The set says what the comparison of each pair says.
