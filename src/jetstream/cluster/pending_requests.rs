@@ -29,6 +29,8 @@ use crate::jetstream::update_barriers::{BarrierId, PASSED};
 const CHANGE_NS: i64 = 10_000_000_000;
 /// How long a list or a successor waits for a stream: clients give up after five seconds.
 const DESCRIBE_NS: i64 = 3_000_000_000;
+/// No client waits for a confirmation, and asking again too soon would fill a slow link with questions whose answers come too late.
+const CONFIRM_TIMEOUT_NS: i64 = 60_000_000_000;
 /// How often a request looks whether a reservation has ended that no server confirms.
 const RECHECK_NS: i64 = 100_000_000;
 
@@ -170,6 +172,7 @@ impl PendingRequests {
             Purpose::Predecessor(_) if awaited.is_empty() => RECHECK_NS,
             Purpose::Delete(_) | Purpose::Predecessor(_) => DELETE_NS,
             Purpose::Describe { .. } => DESCRIBE_NS,
+            Purpose::Confirm => CONFIRM_TIMEOUT_NS,
             _ => CHANGE_NS,
         };
         self.last_ticket += 1;
@@ -192,11 +195,9 @@ impl PendingRequests {
         let Some(assignment) = record.assignment() else { return };
         let reply = |requester: &Requester| bridge::reply_at(peers, leader, &assignment.account, &requester.reply);
         if let Some(question) = purpose.question(reply) {
-            peers.send(
-                leader,
-                &Message::Ask { ticket, assignment: Box::new(assignment.clone()), question },
-                context.out,
-            );
+            // Reservations concern the meta leader alone, and may be far larger than the rest.
+            let assignment = Box::new(Assignment { former_subjects: BTreeMap::new(), ..assignment.clone() });
+            peers.send(leader, &Message::Ask { ticket, assignment, question }, context.out);
         }
     }
 
