@@ -36,21 +36,30 @@ const CONFIRM_NS: i64 = 500_000_000;
 const TOKENS_MAX: usize = 16;
 /// A stream with so many bytes of former subjects gives up no more.
 const FORMER_BYTES_MAX: usize = 256 << 10;
+/// What each takes in the record beside its text.
+const FORMER_OVERHEAD_BYTES: usize = 24;
 
-/// The subjects of the streams that this meta leader has deleted lately, by time and number.
+/// The streams that this meta leader has deleted lately, by time and number.
 #[derive(Debug, Default)]
-pub(super) struct ReservedSubjects(BTreeMap<(Time, u64), Vec<String>>);
+pub(super) struct ReservedSubjects(BTreeMap<(Time, u64), DeletedStream>);
+
+#[derive(Debug)]
+struct DeletedStream {
+    subjects: Vec<String>,
+    voters: usize,
+}
 
 impl ReservedSubjects {
     pub(super) fn add_deleted(&mut self, now: Time, deleted: &Assignment) {
         let subjects = deleted.config.subjects.iter().chain(deleted.former_subjects.keys());
         self.0 = self.0.split_off(&(now - DELETE_NS, 0));
-        self.0.insert((now, deleted.number), subjects.cloned().collect());
+        let stream = DeletedStream { subjects: subjects.cloned().collect(), voters: deleted.voters().len() };
+        self.0.insert((now, deleted.number), stream);
     }
 }
 
 pub(super) fn may_reserve_more(stream: &Assignment) -> bool {
-    stream.former_subjects.keys().map(String::len).sum::<usize>() < FORMER_BYTES_MAX
+    stream.former_subjects.keys().map(|it| it.len() + FORMER_OVERHEAD_BYTES).sum::<usize>() < FORMER_BYTES_MAX
 }
 
 /// The subjects that a request would give its stream.
@@ -106,20 +115,21 @@ impl Cluster {
         let (subjects, mut steps) = (LazyCell::new(|| wanted_subjects(wanted, request)), work::STEP as usize);
         let asked = LazyCell::new(|| OverlapSet::from_iter(subjects.iter().map(|it| shortened(it))));
         // Too many subjects count as overlapping, and so do those that another meta leader has deleted.
-        let mut overlap = |subjects: &Vec<String>| {
+        let mut overlap = |DeletedStream { subjects, .. }: &DeletedStream| {
             steps = steps.saturating_sub(subjects.len().max(1));
             steps == 0 || subjects.iter().any(|it| asked.overlaps_within(it.as_bytes(), &mut steps) != Some(false))
         };
         // The clock of the last meta leader may have been ahead.
         let mut recent = draft.directory.deleted_between(account, now - DELETE_NS, now + DELETE_NS);
         let tombstone = recent.find(|&(number, record)| {
-            let StreamRecord::Tombstone { name, servers, absent, deleted_at: Some(at), .. } = record else {
+            let StreamRecord::Tombstone { name, absent, deleted_at: Some(at), .. } = record else {
                 return false;
             };
+            let deleted = draft.reserved_subjects.0.get(&(*at, number));
             // Absent servers that may still serve it keep what they store from then on, by their own clocks.
-            let awaits_clocks = 2 * absent.len() >= servers.len() && now < *at + SKEW_NS;
+            let awaits_clocks = 2 * absent.len() >= deleted.map_or(1, |it| it.voters) && now < *at + SKEW_NS;
             (awaits_clocks || awaited_servers(&self.peers, draft, number, record).next().is_some())
-                && (name == wanted || draft.reserved_subjects.0.get(&(*at, number)).is_none_or(&mut overlap))
+                && (name == wanted || deleted.is_none_or(&mut overlap))
         });
         // These do not expire, so they are compared as far as the catalog compares.
         let mut more_steps = COMPARISONS_MAX;
