@@ -1,6 +1,6 @@
 //! What is to be delivered next, to whom, and the accounts of what was.
 
-use super::config::{AckPolicy, Sharing};
+use super::config::{AckPolicy, Config, Sharing};
 use super::event::Event;
 use super::ledger::{NOBODY, PendingAck};
 use super::recipients::members::MemberId;
@@ -8,6 +8,7 @@ use super::recipients::requests::RequestId;
 use super::records::persist::RESERVED_BLOCK;
 use super::state::Consumer;
 use crate::base::clock::{Tick, Time};
+use crate::storage::log::Message;
 
 /// Who gets a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +56,21 @@ pub struct FoundMessage {
     pub(crate) time: Time,
     /// Its size as limits of bytes count it.
     pub(crate) bytes: u32,
+}
+
+impl FoundMessage {
+    /// A message as a consumer with this configuration sends it.
+    #[inline]
+    pub(crate) fn of(message: &Message<'_>, config: &Config) -> Self {
+        let Message { seq, time, subject, headers, payload, .. } = *message;
+        let body = if config.headers_only {
+            let digits = payload.len().max(1).ilog10() as usize + 1;
+            headers.len().max("NATS/1.0\r\n\r\n".len()) + "Nats-Msg-Size: \r\n".len() + digits
+        } else {
+            headers.len() + payload.len()
+        };
+        Self { seq, time, bytes: (subject.len() + body) as u32 }
+    }
 }
 
 /// What to do with a message that was found.

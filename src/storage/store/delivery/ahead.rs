@@ -113,8 +113,7 @@ impl StreamSlot {
             match (outlet.takes(key, to), to) {
                 (Takes::Now, _) => {
                     has_offered = true;
-                    let bytes = message.subject.len() + message.headers.len() + message.payload.len();
-                    let found = FoundMessage { seq: message.seq, time: message.time, bytes: bytes as u32 };
+                    let found = FoundMessage::of(message, consumer.config());
                     let Step::Send(delivery) = consumer.deliver(now.tick(), to, &found) else { break };
                     outlet.deliver(key, to, message, &delivery);
                     rest = later;

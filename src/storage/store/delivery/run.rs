@@ -92,9 +92,8 @@ impl<'a> RunCursor<'a> {
     /// Takes the cost of a delivery off the slice.
     #[inline]
     fn charge(&mut self, message: &Message<'_>) -> FoundMessage {
-        let bytes = (message.subject.len() + message.headers.len() + message.payload.len()) as u32;
-        *self.budget = self.budget.saturating_sub(1 + bytes / COST_BYTES);
-        FoundMessage { seq: message.seq, time: message.time, bytes }
+        *self.budget = self.budget.saturating_sub(1 + message.body_bytes() as u32 / COST_BYTES);
+        FoundMessage::of(message, self.entry.consumer.config())
     }
 }
 
