@@ -55,16 +55,21 @@ fn a_job_for_waiting_workers_takes_one_entry() {
         );
         worker
     });
-    let before = committed(&cluster, &mut caller);
-    for seq in 1..=10 {
-        fill(&mut caller, "S.a", seq..=seq);
-        workers.iter_mut().for_each(|worker| assert_eq!(numbers(&worker.next_msg()), [1, seq, seq]));
-    }
-    assert_eq!(committed(&cluster, &mut caller) - before, 10);
+    let mut seq = 0;
+    // A busy machine may let the leader's lease run out.
+    wait_until("ten jobs take ten entries", ELECTION, || {
+        let before = committed(&cluster, &mut caller);
+        for _ in 0..10 {
+            seq += 1;
+            fill(&mut caller, "S.a", seq..=seq);
+            workers.iter_mut().for_each(|worker| assert_eq!(numbers(&worker.next_msg()), [1, seq, seq]));
+        }
+        committed(&cluster, &mut caller) - before == 10
+    });
 
     cluster.kill(1);
     let info = cluster.caller(cluster.await_leader("S")).expect("CONSUMER.INFO.S.some", &Value::Null);
-    assert!(info["num_ack_pending"] == 10 && info["num_pending"] == 0, "{info}");
+    assert!(info["num_ack_pending"] == seq && info["num_pending"] == 0, "{info}");
 }
 
 #[test]
@@ -101,6 +106,42 @@ fn a_job_that_is_due_again_before_its_commit_is_neither_sent_nor_lost() {
     [0, 2].into_iter().for_each(|follower| cluster.resume(follower));
     fill(&mut caller, "S", 1..=1);
     worker.next_msgs(3).iter().for_each(|job| assert_eq!(job.text(), "1"));
+}
+
+#[test]
+fn a_job_that_is_published_without_a_majority_keeps_its_only_attempt() {
+    let (mut cluster, mut caller) = start();
+    let mut worker = cluster.caller(1).client;
+    worker.subscribe("w", "1");
+    worker.fence();
+    create_push(&mut caller, "w", json!({"ack_policy": "explicit", "max_deliver": 1}));
+    let group = info(&mut caller, "S")["cluster"]["raft_group"].take();
+    [0, 2].into_iter().for_each(|follower| cluster.pause(follower));
+    // That outlasts the lease.
+    wait_until("no follower confirms", ELECTION, || {
+        caller.attempt("$JS.API.STREAM.INFO.S", &[], "", 2 * MOMENT).is_none()
+    });
+    caller.send("S", &["Nats-Msg-Id: 1"], "1");
+    wait_until("the leader has stepped down", ELECTION, || {
+        cluster[1].get_json("/raftz?acc=A")["A"][group.as_str().expect("a name")]["state"] != "LEADER"
+    });
+    [0, 2].into_iter().for_each(|follower| cluster.resume(follower));
+    fill(&mut caller, "S", 1..=1);
+    assert_eq!(numbers(&worker.next_msg())[..2], [1, 1]);
+}
+
+#[test]
+fn an_ordered_consumer_outlasts_its_leader_once_messages_are_kept_for_it() {
+    let (mut cluster, mut caller) = start();
+    create_push(&mut caller, "w", ordered());
+    let mut config = info(&mut caller, "S")["config"].take();
+    config["retention"] = "interest".into();
+    caller.expect("STREAM.UPDATE.S", &config);
+    cluster.kill(1);
+    assert_eq!(
+        cluster.caller(cluster.await_leader("S")).expect("CONSUMER.NAMES.S", &Value::Null)["consumers"],
+        json!(["w"])
+    );
 }
 
 #[test]

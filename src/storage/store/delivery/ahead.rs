@@ -5,7 +5,8 @@
 //! any other.
 //!
 //! This is a short cut for a leader with few messages under way, and for consumers that have had all before those. Whatever it
-//! leaves is delivered after the commit. Under load that costs no further entries.
+//! leaves is delivered after the commit. Under load that costs no further entries. It needs the lease like any delivery: the entry
+//! of a leader that has lost its majority may be committed by the next one, and the attempt would count without having left.
 
 use smallvec::SmallVec;
 
@@ -33,7 +34,7 @@ impl Store {
         }
         let meter = WorkMeter::start();
         for stream in SmallVec::<[StreamId; 8]>::from_iter(self.replicas.proposers()) {
-            for number in self.streams.slot(stream).and_then(StreamSlot::audience_ahead).unwrap_or_default() {
+            for number in self.streams.slot(stream).and_then(|it| it.audience_ahead(now)).unwrap_or_default() {
                 if outlet.is_full() || meter.is_step_done() {
                     return;
                 }
@@ -71,9 +72,10 @@ impl Store {
 
 impl StreamSlot {
     /// The consumers that may wait for the messages that are not committed. `None` where the short cut does not apply.
-    fn audience_ahead(&self) -> Option<Numbers> {
+    fn audience_ahead(&self, now: &Clock) -> Option<Numbers> {
         let count = self.draft.last_seq() - self.stream.last_seq();
-        let has_news = self.leader()?.has_open_messages() && count <= MESSAGES_MAX;
+        let has_news =
+            self.leader().filter(|it| it.has_lease(now.tick()))?.has_open_messages() && count <= MESSAGES_MAX;
         if !has_news || self.consumers.is_empty() || self.stream.config().is_memory() {
             return None;
         }

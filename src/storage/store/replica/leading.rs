@@ -221,10 +221,14 @@ impl Leadership {
 
     /// Whether a consumer may deliver now. If not, it is woken when it may.
     fn may_deliver(&mut self, now: Tick, consumer: u32, all: &mut Replicas) -> bool {
-        if now >= self.lease_end {
+        if !self.has_lease(now) {
             self.renewal = self.renewal.or_else(|| Some((self.recorded(now, Urgency::Now, all), now)));
             self.paused.insert(consumer);
         }
+        self.has_lease(now)
+    }
+
+    pub(in crate::storage::store) fn has_lease(&self, now: Tick) -> bool {
         now < self.lease_end
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Clients make an ordered consumer for each listing of keys, history and object, and are done with it within milliseconds.
 //! Recording it would cost every replica two commits and a list of all keys. So it is recorded only when it has kept a receiver
-//! for a while, as a watcher does, at an update, and at a handover. Until then it ends with its leader's tenure.
+//! for a while, as a watcher does, at an update, at a handover, and when its stream gets interest retention. Until then it ends
+//! with its leader's tenure.
 
 use super::{Leadership, Replicas, Replicator};
 use crate::base::clock::{Clock, Tick};
