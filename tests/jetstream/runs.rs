@@ -90,3 +90,16 @@ fn answers_and_contents_do_not_depend_on_how_publishes_arrive() {
         assert_eq!(contents(&mut worker, stream), expected, "{stream}");
     }
 }
+
+#[test]
+fn a_consumer_that_begins_within_a_run_counts_from_there() {
+    let mut worker = Worker::start(1, "limits");
+    worker.api.create_stream("M", &json!({"subjects": ["m.*"], "storage": "memory"}));
+    let config = json!({"filter_subject": "m.a", "deliver_policy": "by_start_sequence", "opt_start_seq": 10});
+    worker.api.create_consumer("M", "c", &config);
+    let mut client = worker.server.requester();
+    client.subscribe("ack", "acks");
+    client.send("PUB m.a ack 0\r\n\r\n".repeat(12));
+    client.next_msgs(12);
+    assert_eq!(worker.api.expect("CONSUMER.INFO.M.c", &Value::Null)["num_pending"], 3);
+}

@@ -1,7 +1,10 @@
 //! The one way in which the messages of a stream change: [`Writer::decide`] has a decision made and recorded, and
 //! [`Streams::commit`] applies it.
 
+use smallvec::SmallVec;
+
 use super::commits::Writer;
+use super::delivery::audience::Named;
 use super::key_values::Values;
 use super::recording::{Destination, StreamRecorder};
 use super::streams::Streams;
@@ -132,11 +135,13 @@ impl Store {
             Messages::Batch(all) => (draft.on(stream).admit_batch(now, all, &mut recorder), all),
         };
         match &outcome {
-            Ok(Admitted { duplicate: false, .. }) => {
+            Ok(Admitted { duplicate: false, seq: last, .. }) => {
                 if let Some(values) = values {
                     self.key_values.apply_values(&mut self.streams, values);
                 }
-                self.writer().decided(of, messages);
+                let wanted = (last + 1 - messages.len() as u64..).zip(messages).filter(|(_, it)| !it.unwanted);
+                let stored = SmallVec::<[_; 1]>::from_iter(wanted.map(|(seq, it)| (seq, it.subject)));
+                self.writer().decided(of, &stored);
             }
             Err(BatchRefused { refused: Refused { why: RefusalReason::Unsettled, .. }, .. }) => {
                 if self.commits.is_stalled(&self.log, of) {
@@ -165,8 +170,8 @@ impl Store {
         let (count, after) =
             draft.on(stream).admit_run(now, messages, &mut StreamRecorder { is_run: true, ..recorder })?;
         let is_counted_now = draft.pending().is_none() && self.consumer_count(of) > 0;
-        let stored = if is_counted_now { messages[..count].iter().map(Inbound::plain).collect() } else { Vec::new() };
-        self.writer().decided(of, &stored);
+        let stored = if is_counted_now { &messages[..count] } else { &[] };
+        self.writer().decided(of, &Vec::from_iter(stored.iter().map(|it| (it.seq, it.subject))));
         Some((count, after))
     }
 
@@ -301,7 +306,7 @@ impl Streams {
 
     /// Applies the entries of a stream that are committed, and tells its consumers. They hear of the messages of a log
     /// when those are placed; `stored` are the new ones of a stream in memory.
-    pub(super) fn commit(&mut self, log: &mut Log, of: StreamId, proof: Option<&Durable>, stored: &[Inbound<'_>]) {
+    pub(super) fn commit(&mut self, log: &mut Log, of: StreamId, proof: Option<&Durable>, stored: &[Named<'_>]) {
         let Some((stream, draft, mut observer)) = self.observe(log, of) else { return };
         let before = stream.last_seq();
         draft.commit(stream, proof, &mut observer);

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
+use super::delivery::audience::Named;
 use super::recording::{Destination, StreamRecorder};
 use super::replica::Replicas;
 use super::streams::Streams;
 use super::{Access, ConsumerKey, Store, StreamSlot, Wake};
 use crate::base::clock::Clock;
 use crate::storage::log::{Durable, Log, Pending, PlacedRun, SpaceClass, StreamId, Transaction, TransactionPart};
-use crate::storage::stream::{Draft, Inbound, Marked, Stream};
+use crate::storage::stream::{Draft, Marked, Stream};
 
 /// What the log has flushed, and who waits for it.
 #[derive(Debug)]
@@ -118,14 +119,14 @@ impl<'a> Writer<'a> {
 
     /// Sees to the commit of what was decided, and lets the stream settle. `stored` are the messages among it.
     #[inline]
-    pub(super) fn decided(&mut self, of: StreamId, stored: &[Inbound<'_>]) {
+    pub(super) fn decided(&mut self, of: StreamId, stored: &[Named<'_>]) {
         self.await_commit(of, stored);
         self.streams.wake(of);
     }
 
     /// Commits at once what waits for nothing, and else has the stream hear of the flush.
     #[inline]
-    pub(super) fn await_commit(&mut self, of: StreamId, stored: &[Inbound<'_>]) {
+    pub(super) fn await_commit(&mut self, of: StreamId, stored: &[Named<'_>]) {
         let slot = self.streams.slot_mut(of).expect("the stream has just decided");
         let pending = slot.draft.pending();
         if pending.is_none() {
@@ -147,10 +148,8 @@ impl<'a> Writer<'a> {
         let before = self.commits.marked.len();
         let (stream, draft, mut recorder) = self.reborrow().decide(now, of)?;
         let outcome = decide(stream, draft, &mut recorder);
-        let subjects =
-            self.commits.marked[before..].iter().map(|(_, marked)| marked.subject.clone()).collect::<Vec<_>>();
-        let markers = subjects.iter().map(|subject| Inbound { subject, ..Inbound::default() });
-        self.await_commit(of, &markers.collect::<Vec<_>>());
+        let markers = Vec::from_iter(self.commits.marked[before..].iter().map(|(_, marked)| marked.clone()));
+        self.await_commit(of, &Vec::from_iter(markers.iter().map(|it| (it.seq, &it.subject[..]))));
         Some(outcome)
     }
 

@@ -10,7 +10,7 @@ mod search;
 
 use std::sync::Arc;
 
-use self::audience::{Audience, Crowds, Numbers, Removed};
+use self::audience::{Audience, Crowds, Named, Numbers, Removed};
 pub(super) use self::counting::Count;
 use self::run::RunCursor;
 use self::search::NextMessage;
@@ -24,7 +24,7 @@ use crate::base::subject::matches;
 use crate::base::work::{self, WorkMeter};
 use crate::storage::consumer::{Consumer, Event, Target, Want};
 use crate::storage::log::{Pending, StreamId, Urgency};
-use crate::storage::stream::{Inbound, MemorySupply, Retention};
+use crate::storage::stream::{MemorySupply, Retention};
 
 /// Deliveries of one consumer in one turn, so that others get theirs, and its receivers can say that it is too much.
 const SLICE: u32 = 1024;
@@ -352,15 +352,13 @@ impl Streams {
 
     /// Messages of a stream in memory can be read now.
     #[inline]
-    pub(super) fn appeared(&mut self, of: StreamId, messages: &[Inbound<'_>]) {
+    pub(super) fn appeared(&mut self, of: StreamId, messages: &[Named<'_>]) {
         let Some(slot) = self.slot_mut(of).filter(|_| !messages.is_empty()) else { return };
         if slot.consumers.is_empty() {
             return;
         }
         let (mut crowds, mut concerned) = (Crowds::default(), Numbers::new());
-        for message in messages.iter().filter(|message| !message.unwanted) {
-            slot.count_one((slot.stream.last_seq(), message.subject), &mut crowds, &mut concerned);
-        }
+        messages.iter().for_each(|message| slot.count_one(*message, &mut crowds, &mut concerned));
         slot.count_crowds(crowds, &mut concerned);
         count_visits(concerned.len());
         self.wake_these(of, &concerned);

@@ -19,7 +19,7 @@ use crate::storage::rules::{Rule, broken};
 use crate::storage::store::cleaning::Cleaner;
 use crate::storage::store::streams::Streams;
 use crate::storage::store::{Notice, Store, StreamSlot, Wake, decode_meta};
-use crate::storage::stream::{Config, Gone, Inbound, Observer, Sizes, Stream};
+use crate::storage::stream::{Config, Gone, Observer, Sizes, Stream};
 
 /// No transfer brings a replica to this index.
 pub(super) const UNREACHABLE_INDEX: u64 = 1 << 62;
@@ -165,7 +165,7 @@ impl Store {
         if slot.stream.config().is_memory() {
             for message in body.messages().map(|record| record.message).filter(|it| it.seq > slot.stream.last_seq()) {
                 slot.memory.append(&[message], memory_bytes);
-                in_memory.push(Inbound { subject: message.subject, ..Inbound::default() });
+                in_memory.push((message.seq, message.subject));
             }
         } else {
             self.replicas.unapplied_bytes -= entry.data.len() as u64;
