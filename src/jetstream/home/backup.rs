@@ -177,7 +177,7 @@ impl Home {
         {
             return self.agenda.answers.refuse(context, &requester, &ApiError::snapshot(TOO_MANY));
         }
-        let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
+        let (state, messages) = (entry.state(state), context.store.hold_after(of, 0).expect("the stream has a state"));
         let (stream, mut config, created) =
             (entry.config.name.clone(), StreamConfig::clone(&entry.config), entry.shown_created());
         if self.streams.has_deferred_interest(context, of) {

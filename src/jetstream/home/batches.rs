@@ -96,7 +96,7 @@ impl Home {
         if self.streams.contains(batch.of) {
             match batch.search(context) {
                 None => return self.agenda.tasks.push(Task::Batch(batch)),
-                Some(Ok(())) => batch.found.hold(&mut context.store, batch.of, 1),
+                Some(Ok(())) => batch.found.hold(&mut context.store, batch.of, 1, batch.max_bytes),
                 Some(Err(line)) => batch.sought = Sought::Failed(line),
             }
             batch.found.seqs = Vec::new();
@@ -156,8 +156,9 @@ impl Batch {
 
     /// The memory that it takes once its messages are held, about.
     pub(super) fn bytes(&self) -> usize {
-        let held = self.found.held.as_ref().map_or(0, |(_, left)| *left as usize);
-        2 * size_of::<Self>() + self.requester.reply.len() + held * size_of::<u64>()
+        let held =
+            self.found.held.as_ref().map_or(0, |(hold, left)| hold.memory_bytes() + *left as usize * size_of::<u64>());
+        2 * size_of::<Self>() + self.requester.reply.len() + held
     }
 
     pub(super) fn refuse(&self, context: &mut Context<'_>, line: &str) {
@@ -208,7 +209,7 @@ impl Batch {
                         if self.found.seqs.len() == self.most {
                             // Finding and counting may take turns. If all that was found went meanwhile, the client
                             // would be told that the stream has no more.
-                            self.found.hold(store, self.of, self.most);
+                            self.found.hold(store, self.of, self.most, self.max_bytes);
                         }
                         if subject.is_empty() && self.found.seqs.len() == self.most {
                             self.more = store.stream(self.of)?.readable_from(*from);
@@ -344,14 +345,14 @@ impl Batch {
 impl Found {
     /// Drops the messages that have gone since they were found, and holds the others if they are at least `least`.
     /// Changes nothing once they are held.
-    fn hold(&mut self, store: &mut StoreView<'_>, of: StreamId, least: usize) {
+    fn hold(&mut self, store: &mut StoreView<'_>, of: StreamId, least: usize, bytes_max: u64) {
         if self.held.is_some() {
             return;
         }
         let stream = store.stream(of);
         self.seqs.retain(|seq| stream.is_some_and(|stream| stream.is_live(*seq)));
         if self.seqs.len() >= least {
-            self.held = store.hold(of, Some(&self.seqs)).zip(Some(self.seqs.len() as u64));
+            self.held = store.hold(of, &self.seqs, bytes_max).zip(Some(self.seqs.len() as u64));
         }
     }
 }

@@ -187,7 +187,8 @@ forward! {
 // Reads, which may have to begin one of the disk, or to ask for a flush.
 forward! {
     fn get(of: StreamId, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
-    fn hold(of: StreamId, seqs: Option<&[u64]>) -> Option<Hold> => reader();
+    fn hold(of: StreamId, seqs: &[u64], bytes_max: u64) -> Option<Hold> => reader();
+    fn hold_after(of: StreamId, seq: u64) -> Option<Hold> => reader();
     fn next_held(hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> => reader();
     fn frees_as_much(of: StreamId, message: &Inbound<'_>) -> bool => streams;
     fn foresee(now: &Clock, of: StreamId, message: &Inbound<'_>) -> Result<bool, RefusalReason> => streams;

@@ -432,7 +432,7 @@ fn a_hold_outlasts_removal_and_cleaning() {
         world.settle();
     }
     world.restart(true);
-    let mut hold = world.store.reader().hold(of, None).unwrap();
+    let mut hold = world.store.reader().hold_after(of, 0).unwrap();
     world.store.purge(&Clock::at(world.now), of, &Purge::default()).unwrap().unwrap();
     assert!(!world.clean_all(), "the held segments stay");
     let other = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;

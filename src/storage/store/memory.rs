@@ -1,10 +1,10 @@
 //! The messages of a stream that lives in memory.
 //!
 //! Small neighbours share a *chunk*, which readers get as a run. A message that goes is overwritten and leaves a hole, so
-//! readers ask the stream which ones live, as with a run from the disk. A chunk is compacted when holes take a third of it.
-//! One that a reader holds never changes: a copy takes its place.
+//! readers ask the stream which ones live, as with a run from the disk. A chunk is compacted when holes take a third of it,
+//! the oldest one later. One that a reader holds never changes: a copy takes its place.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -68,6 +68,22 @@ impl MemoryMessages {
     pub(super) fn first_from(&self, seq: u64) -> Option<&Arc<DecodedRun>> {
         let around = self.chunks.range(..=seq).next_back().filter(|(_, chunk)| chunk.run.last_seq >= seq);
         around.or_else(|| self.chunks.range(seq..).next()).map(|(_, chunk)| &chunk.run)
+    }
+
+    /// Runs for a reader to hold, with these ascending messages up to the one that reaches `bytes_max`. A few messages of a chunk
+    /// are copied, as the reader would keep all their neighbours once one of those changes.
+    pub(super) fn hold(&self, seqs: impl Iterator<Item = u64>, mut bytes_max: u64) -> VecDeque<Arc<DecodedRun>> {
+        let (mut seqs, mut runs, mut wanted) = (seqs.peekable(), VecDeque::new(), Vec::new());
+        while let Some(run) = seqs.peek().and_then(|seq| self.first_from(*seq)).filter(|_| bytes_max > 0) {
+            let in_run = std::iter::from_fn(|| seqs.next_if(|seq| *seq <= run.last_seq));
+            wanted.clear();
+            wanted.extend(in_run.filter_map(|seq| Some(run.find(seq)?.0)));
+            let bytes = wanted.iter().map(|it| it.body_bytes() - it.reply.len()).sum::<usize>();
+            bytes_max = bytes_max.saturating_sub(bytes as u64);
+            let is_sparse = (1..run.memory() / 2).contains(&wanted.iter().map(DecodedRun::memory_of).sum::<usize>());
+            runs.push_back(if is_sparse { Arc::new(DecodedRun::in_memory(&wanted)) } else { Arc::clone(run) });
+        }
+        runs
     }
 
     /// Returns the bytes that are freed.
@@ -210,6 +226,17 @@ mod tests {
             assert_eq!((memory.remove(0..=u64::MAX), memory.chunks.len()), (total, 0));
             assert!(held.iter().all(|(seq, text, run)| run.find(*seq).unwrap().0 == message(*seq, text)));
         }
+    }
+
+    #[test]
+    fn a_reader_holds_little_more_than_it_reads() {
+        let (mut memory, mut total) = (MemoryMessages::default(), 0);
+        (1..=10_000).for_each(|seq| memory.append(&[message(seq, &[1; 125])], &mut total));
+        let kib = |runs: VecDeque<Arc<DecodedRun>>| runs.iter().map(|run| run.memory()).sum::<usize>() >> 10;
+        let scattered = memory.hold((1..=10_000).step_by(100), u64::MAX);
+        assert!(scattered.iter().map(|run| run.first_seq).eq((1..=10_000).step_by(100)));
+        assert!(kib(scattered) < 25);
+        assert!(kib(memory.hold(1..=10_000, 10 << 10)) < 30);
     }
 
     #[test]

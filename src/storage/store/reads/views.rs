@@ -49,11 +49,18 @@ pub struct Barrier(Option<Pending>);
 pub(crate) struct Hold {
     of: StreamId,
     extent: Extent,
-    /// Of a stream in memory: the messages that are left.
+    /// Of a stream in memory: the runs with the messages that are left.
     memory: VecDeque<Arc<DecodedRun>>,
     /// The run that the last message came from.
     near: Option<Arc<DecodedRun>>,
     lease: Arc<Lease>,
+}
+
+impl Hold {
+    /// The memory that it keeps from being freed.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory.iter().map(|run| size_of::<DecodedRun>() + run.memory()).sum()
+    }
 }
 
 /// The segments that one hold reads from.
@@ -203,29 +210,32 @@ impl Reader<'_> {
         Ok(self.reads.hand_over(&fetched, seq, take))
     }
 
-    /// Holds these messages of a stream, which are ascending, as far as they are there; all for `None`.
-    pub(crate) fn hold(&mut self, of: StreamId, seqs: Option<&[u64]>) -> Option<Hold> {
-        let slot = self.streams.slot(of)?;
-        let extent = seqs.map_or_else(|| slot.stream.extent(), |seqs| slot.stream.extent_of(seqs.iter().copied()));
-        let segments = match seqs {
-            Some(seqs) => seqs.iter().flat_map(|seq| slot.stream.segments_of(*seq)).collect(),
-            None => slot.stream.occupied().map(|(segment, _)| segment).collect(),
-        };
-        self.hold_extent(of, extent, segments)
+    /// Holds these messages of a stream, which are ascending, as far as they are there. The reader stops once it has had
+    /// `bytes_max` of subjects, headers and payloads.
+    pub(crate) fn hold(&mut self, of: StreamId, seqs: &[u64], bytes_max: u64) -> Option<Hold> {
+        let stream = self.streams.stream(of)?;
+        let segments = seqs.iter().flat_map(|seq| stream.segments_of(*seq)).collect();
+        self.hold_extent(of, stream.extent_of(seqs.iter().copied()), segments, bytes_max)
     }
 
     /// Holds the messages of a stream that come after `seq`.
-    pub(in crate::storage::store) fn hold_after(&mut self, of: StreamId, seq: u64) -> Option<Hold> {
+    pub(crate) fn hold_after(&mut self, of: StreamId, seq: u64) -> Option<Hold> {
         let stream = self.streams.stream(of)?;
         let mut extent = stream.extent();
         extent.skip_upto(seq);
-        self.hold_extent(of, extent, stream.occupied().map(|(segment, _)| segment).collect())
+        self.hold_extent(of, extent, stream.occupied().map(|(segment, _)| segment).collect(), u64::MAX)
     }
 
-    fn hold_extent(&mut self, of: StreamId, extent: Extent, segments: BTreeSet<SegmentNo>) -> Option<Hold> {
+    fn hold_extent(
+        &mut self,
+        of: StreamId,
+        extent: Extent,
+        segments: BTreeSet<SegmentNo>,
+        bytes_max: u64,
+    ) -> Option<Hold> {
         let slot = self.streams.slot(of)?;
         let in_memory = slot.stream.config().is_memory().then(|| extent.seqs()).into_iter().flatten();
-        let memory = in_memory.filter_map(|seq| slot.memory.first_from(seq).cloned()).collect();
+        let memory = slot.memory.hold(in_memory, bytes_max);
         Some(Hold { of, extent, memory, near: None, lease: self.reads.leases.take(segments) })
     }
 
@@ -236,8 +246,8 @@ impl Reader<'_> {
     pub(crate) fn next_held(&mut self, hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
         self.streams.slot(hold.of).ok_or(NotFound)?;
         let Some((seq, position)) = hold.extent.front() else { return Ok(Got::Nothing) };
-        let fetched = match hold.memory.pop_front().or_else(|| hold.near.clone().filter(|run| run.find(seq).is_some()))
-        {
+        let near = hold.near.clone().filter(|run| run.find(seq).is_some());
+        let fetched = match near.or_else(|| hold.memory.pop_front()) {
             Some(run) => Fetched::Run(run),
             None if hold.lease.is_revoked.load(Ordering::Relaxed) => return Ok(Got::Unreadable(ReadError::Evicted)),
             None => {
