@@ -167,8 +167,11 @@ fn a_leader_that_was_frozen_does_not_disown_a_later_client() {
     cluster.node(leader).signal(libc::SIGCONT);
     wait_until("the former leader follows", TIMEOUT, || is_registered(cluster.node(leader), "later"));
     assert_eq!(client.ping_as(b"nobody".to_vec()), "client has been replaced or is no longer registered");
-    let refusals = std::iter::repeat_with(|| observer.next_msg()).take(2).filter(|answer| !answer.payload.is_empty());
-    assert_eq!(refusals.count(), 1);
+    // The former leader may confirm the first ping too, if it has read the client's registration before.
+    let first_ping = observer.next_msg().subject;
+    let refusal = std::iter::repeat_with(|| observer.next_msg())
+        .find(|answer| answer.subject != first_ping || !answer.payload.is_empty());
+    assert!(refusal.is_some_and(|it| it.subject != first_ping && !it.payload.is_empty()));
     observer.expect_nothing();
 }
 
