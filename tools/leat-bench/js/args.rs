@@ -36,6 +36,23 @@ pub(crate) struct StreamOptions {
     pub(crate) leader: Option<String>,
 }
 
+/// The streams that publishes go to.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Destinations {
+    /// Streams, which get a message each in turn
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    pub(crate) streams: usize,
+    /// Limit of each stream, beyond which its oldest messages are removed
+    #[arg(long, value_parser = units::size, value_name = "BYTES")]
+    pub(crate) max_bytes: Option<usize>,
+}
+
+impl Default for Destinations {
+    fn default() -> Self {
+        Self { streams: 1, max_bytes: None }
+    }
+}
+
 /// What to do against JetStream.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum Work {
@@ -50,6 +67,8 @@ pub(crate) enum Work {
         /// Give each message an id, by which the server recognises duplicates
         #[arg(long)]
         ids: bool,
+        #[command(flatten)]
+        to: Destinations,
     },
     /// Store --count messages (default 1 M), then fetch them in batches and acknowledge each
     Fetch {
@@ -120,7 +139,9 @@ impl Work {
     /// The parameters as a JSON object.
     pub(crate) fn as_json(&self) -> Value {
         match self {
-            Work::Pub { clients, sync, ids } => json!({ "clients": clients, "sync": sync, "ids": ids }),
+            Work::Pub { clients, sync, ids, to } => json!({
+                "clients": clients, "sync": sync, "ids": ids, "streams": to.streams, "max_bytes": to.max_bytes,
+            }),
             Work::Fetch { clients, messages } | Work::Batch { clients, messages } => {
                 json!({ "clients": clients, "messages": messages })
             }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::args::Options;
 use crate::failure::{Failure, Outcome};
 use crate::fleet::trial::{Moment, Trial, costs, rate};
-use crate::js::args::{Storage, StreamOptions, Work};
+use crate::js::args::{Destinations, Storage, StreamOptions, Work};
 use crate::js::session::{Extra, Session};
 use crate::load::block::subject_names;
 use crate::load::drive::Target;
@@ -52,9 +52,9 @@ pub(crate) fn run(
     if job.options.headers != 0 {
         return Err(Failure::new("js sets the headers itself: try --ids"));
     }
-    let mut bench = Bench { trial: Trial::new(job, target, progress)?, stream };
+    let mut bench = Bench { trial: Trial::new(job, target, progress)?, stream, made: Vec::new() };
     match work {
-        Work::Pub { clients, sync, ids } => bench.publish(*clients, *sync, *ids),
+        Work::Pub { clients, sync, ids, to } => bench.publish(*clients, *sync, *ids, *to),
         Work::Fetch { clients, messages } => bench.fetch(*clients, *messages),
         Work::Read => bench.read(),
         Work::Batch { clients, messages } => bench.batches(*clients, *messages),
@@ -69,8 +69,8 @@ pub(crate) fn run(
 pub(crate) fn describe(work: &Work, options: &Options, stream: &StreamOptions, size: &str) -> String {
     let ids = |ids: bool| if ids { ", with ids" } else { "" };
     let text = match work {
-        Work::Pub { sync: true, clients: 1, ids: has } => format!("publish {size}, one by one{}", ids(*has)),
-        Work::Pub { sync: true, clients, ids: has } => {
+        Work::Pub { sync: true, clients: 1, ids: has, .. } => format!("publish {size}, one by one{}", ids(*has)),
+        Work::Pub { sync: true, clients, ids: has, .. } => {
             format!("publish {size}, {clients} clients one by one{}", ids(*has))
         }
         Work::Pub { clients, ids: has, .. } => {
@@ -86,31 +86,45 @@ pub(crate) fn describe(work: &Work, options: &Options, stream: &StreamOptions, s
         Work::KvPut { clients, .. } => format!("key-value put {size}, {clients} clients"),
         Work::KvGet { clients, .. } => format!("key-value get {size}, {clients} clients"),
     };
+    let text = match work {
+        Work::Pub { to: Destinations { streams: streams @ 2.., .. }, .. } => format!("{text}, {streams} streams"),
+        _ => text,
+    };
     let StreamOptions { storage, replicas, .. } = *stream;
     let text = if replicas > 1 { format!("{text}, {replicas} replicas") } else { text };
     if storage == Storage::Memory { format!("{text}, in memory") } else { text }
 }
 
 /// What the stream of a run listens to.
-fn pattern(options: &Options, subjects: &[String]) -> Vec<String> {
-    if subjects.len() == 1 { subjects.to_vec() } else { vec![format!("{}.>", options.subject)] }
+fn pattern(prefix: &str, subjects: &[String]) -> Vec<String> {
+    if subjects.len() == 1 { subjects.to_vec() } else { vec![format!("{prefix}.>")] }
 }
 
 /// One piece of work under way.
 struct Bench<'a> {
     trial: Trial<'a, Session>,
     stream: &'a StreamOptions,
+    /// The names of its streams.
+    made: Vec<String>,
 }
 
 impl Bench<'_> {
-    fn publish(&mut self, clients: usize, sync: bool, ids: bool) -> Outcome<Run> {
+    fn publish(&mut self, clients: usize, sync: bool, ids: bool, to: Destinations) -> Outcome<Run> {
+        at_least_one("--streams", to.streams)?;
         let options = &self.trial.job.options;
         let window = if sync { 1 } else { options.window.unwrap_or(WINDOW) };
-        let subjects = subject_names(&options.subject, options.subjects);
         self.connect(clients)?;
-        self.make_stream(STREAM, &pattern(options, &subjects), &json!({}))?;
+        let limits = to.max_bytes.map_or_else(|| json!({}), |bytes| json!({ "max_bytes": bytes }));
+        let mut by_stream = Vec::new();
+        for (name, prefix) in subject_names(STREAM, to.streams).iter().zip(subject_names(&options.subject, to.streams))
+        {
+            let subjects = subject_names(&prefix, options.subjects);
+            self.make_stream(&name.replace('.', "_"), &pattern(&prefix, &subjects), &limits)?;
+            by_stream.push(subjects);
+        }
+        let in_turn = (0..by_stream[0].len()).flat_map(|at| by_stream.iter().map(move |it| it[at].clone()));
         let extra = if ids { Extra::Id } else { Extra::Nothing };
-        self.operations(&subjects, window, extra, "acknowledged publishes")
+        self.operations(&Vec::from_iter(in_turn), window, extra, "acknowledged publishes")
     }
 
     fn batches(&mut self, clients: usize, messages: u64) -> Outcome<Run> {
@@ -118,7 +132,7 @@ impl Bench<'_> {
         let window = options.window.unwrap_or(WINDOW).next_multiple_of(messages as usize);
         let subjects = subject_names(&options.subject, options.subjects);
         self.connect(clients)?;
-        self.make_stream(STREAM, &pattern(options, &subjects), &json!({ "allow_atomic": true }))?;
+        self.make_stream(STREAM, &pattern(&options.subject, &subjects), &json!({ "allow_atomic": true }))?;
         self.operations(&subjects, window, Extra::Batch(messages), "messages in batches")
     }
 
@@ -257,7 +271,7 @@ impl Bench<'_> {
         let options = &self.trial.job.options;
         let (count, subjects) = (options.count.unwrap_or(STORED), subject_names(&options.subject, options.subjects));
         self.connect(clients)?;
-        self.make_stream(STREAM, &pattern(options, &subjects), &json!({}))?;
+        self.make_stream(STREAM, &pattern(&options.subject, &subjects), &json!({}))?;
         self.fill(&subjects, count)?;
         Ok(count)
     }
@@ -292,6 +306,7 @@ impl Bench<'_> {
             config[key] = value.clone();
         }
         self.ask(&format!("$JS.API.STREAM.CREATE.{name}"), &config)?;
+        self.made.push(name.to_owned());
         if self.stream.replicas > 1 { self.settle(name) } else { Ok(()) }
     }
 
@@ -338,7 +353,7 @@ impl Bench<'_> {
 
     /// Deletes what the run has made.
     fn end(&mut self) -> Outcome<()> {
-        for name in [MIRROR, STREAM, BUCKET_STREAM] {
+        while let Some(name) = self.made.pop() {
             self.trial.fleet.request(0, &format!("$JS.API.STREAM.DELETE.{name}"), b"")?;
         }
         Ok(())

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::args::{Mode, Options};
-use crate::js::args::{Storage, StreamOptions, Work};
+use crate::js::args::{Destinations, Storage, StreamOptions, Work};
 use crate::modes::{Job, describe};
 
 /// Length of a row's window unless told otherwise.
@@ -80,7 +80,7 @@ pub(crate) fn core(options: &Options) -> Vec<Job> {
 
 /// The JetStream rows of a report.
 pub(crate) fn jetstream(options: &Options) -> Vec<Job> {
-    let publish = |ids| Work::Pub { clients: 1, sync: false, ids };
+    let publish = |ids| Work::Pub { clients: 1, sync: false, ids, to: Destinations::default() };
     let large = |size| stream_job(options, size, Some(UNDER_WAY_BYTES / size), Storage::File, publish(false));
     vec![
         stream_job(options, 128, Some(4096), Storage::File, publish(false)),
