@@ -16,14 +16,12 @@ use super::in_place::{Overwrites, stay_in_place};
 use super::layout::{NOTE, PROBE, file_of, index_named, index_of, log_named, slot_named};
 use super::regular_file;
 use super::regular_file::{NoFile, flush_directory};
+use super::zeros::{FILL_BYTES, write_zeros};
 use crate::host::predecessor;
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::recovery::Files;
 use crate::storage::log::request::DiskFault;
 use crate::storage::log::{BLOCK_BYTES, NOTE_BYTES_MAX, Slot};
-
-/// Written at once when a file is made ready: short, so that commits get their turn between.
-const FILL_BYTES: usize = 256 << 10;
 
 /// For the cipher, the blocks of an index lie this far into the file of its slot: behind those of any segment.
 pub(super) const INDEX_PLACES: u64 = 1 << 32;
@@ -237,12 +235,6 @@ impl LogDirectory {
         }
         Ok(())
     }
-}
-
-fn write_zeros(file: &File, bytes: u64) -> io::Result<()> {
-    let zeros = AlignedBuf::zeroed(FILL_BYTES);
-    let write = |offset: u64| file.write_all_at(&zeros[..FILL_BYTES.min((bytes - offset) as usize)], offset);
-    (0..bytes).step_by(FILL_BYTES).try_for_each(write)
 }
 
 /// Bytes free for unprivileged users on the file system of a path.

@@ -100,7 +100,7 @@ impl FilePreparer {
             id,
             slot: spare.slot,
             bytes: spare.bytes,
-            fill: is_old || statistics.is_zeroing_worthwhile(),
+            fill: is_old || statistics.is_zeroing_worthwhile(claim.free_space().commit_bytes()),
         })
     }
 

@@ -411,6 +411,8 @@ impl Log {
         let Flushed { runs, parts, batches, bytes, took_ns } =
             self.commits.flushed(now, &mut self.batches, &self.encoder, &mut self.segments, &mut self.checkpoints);
         let saved = self.statistics.count_commit(bytes, &runs, took_ns);
+        let is_idle = self.commits.mark_due().is_none();
+        self.claim.set_commit_bytes(if is_idle { 0 } else { self.statistics.commit_bytes });
         // What a start has to replay takes its time by the plain size.
         self.checkpoints.flushed(bytes + saved, &runs);
         let of_users = bytes_of_users(&runs);

@@ -45,7 +45,7 @@ pub struct Written {
 #[derive(Debug, Default)]
 pub(super) struct WriteStatistics {
     /// A moving average of commits.
-    commit_bytes: u64,
+    pub(super) commit_bytes: u64,
     /// The time of the fastest commit: what a flush costs on this disk when nothing is in its way.
     fastest_ns: Option<u64>,
     pub(super) written: Written,
@@ -54,9 +54,11 @@ pub(super) struct WriteStatistics {
 
 impl WriteStatistics {
     /// Whether to fill new files with zeros. That spares each commit an update of the file system's records, which takes
-    /// about a flush, and costs writing its bytes twice.
-    pub(super) fn is_zeroing_worthwhile(&self) -> bool {
-        self.fastest_ns.is_none_or(|ns| self.commit_bytes < (ns / ZERO_NS).clamp(BULK_BYTES_MIN, BULK_BYTES_MAX))
+    /// about a flush, and costs writing its bytes twice. The logs of a volume commit side by side, so they save that time together,
+    /// and pay for the `all_bytes` of one commit each.
+    pub(super) fn is_zeroing_worthwhile(&self, all_bytes: u64) -> bool {
+        self.commit_bytes < BULK_BYTES_MIN
+            || self.fastest_ns.is_none_or(|ns| all_bytes < (ns / ZERO_NS).min(BULK_BYTES_MAX))
     }
 
     pub(super) fn count_cleaned(&mut self, reclaimed: u64) {
@@ -96,15 +98,22 @@ pub(super) fn bytes_of_users(runs: &[PlacedRun]) -> u64 {
 mod tests {
     use super::*;
 
+    fn zeroes(logs: u64, kib: u64, flush_us: i64) -> bool {
+        let mut statistics = WriteStatistics::default();
+        // Ever slower, as beside zeros.
+        (1..100).for_each(|nth| _ = statistics.count_commit(kib << 10, &[], nth * flush_us * 1000));
+        statistics.is_zeroing_worthwhile(logs * statistics.commit_bytes)
+    }
+
     #[test]
     fn the_slower_a_flush_the_larger_the_commits_that_files_are_zeroed_for() {
-        let zeroes = |kib: u64, flush_us: i64| {
-            let mut statistics = WriteStatistics::default();
-            // Ever slower, as beside zeros.
-            (1..100).for_each(|nth| _ = statistics.count_commit(kib << 10, &[], nth * flush_us * 1000));
-            statistics.is_zeroing_worthwhile()
-        };
-        assert_eq!([8, 36, 300].map(|kib| zeroes(kib, 50)), [true, false, false]);
-        assert_eq!([8, 36, 300].map(|kib| zeroes(kib, 10_000)), [true, true, false]);
+        assert_eq!([8, 36, 300].map(|kib| zeroes(1, kib, 50)), [true, false, false]);
+        assert_eq!([8, 36, 300].map(|kib| zeroes(1, kib, 10_000)), [true, true, false]);
+    }
+
+    #[test]
+    fn the_more_logs_write_the_smaller_the_commits_that_files_are_zeroed_for() {
+        assert_eq!([8, 36].map(|kib| zeroes(2, kib, 2_000)), [true, true]);
+        assert_eq!([8, 36].map(|kib| zeroes(16, kib, 2_000)), [true, false]);
     }
 }
