@@ -7,18 +7,17 @@ pub(crate) mod args;
 mod client;
 mod files;
 mod scenarios;
-mod table;
 mod trial;
 
 use std::time::Duration;
 
 use self::args::{Aged, Scenario};
-use self::table::{Row, Table};
 use self::trial::Trial;
 use crate::args::Options;
 use crate::connection::runtime;
 use crate::failure::{Failure, Outcome};
 use crate::process::{Installation, name_of};
+use crate::results::table::{Row, Table};
 use crate::sys;
 
 /// Runs the command and prints its table.
@@ -46,15 +45,11 @@ pub(crate) fn run(options: &Options, aged: &Aged) -> Outcome<()> {
             columns.push(rows.map_err(|failure| Failure::new(format!("{label}: {failure}")))?);
             removed.map_err(Failure::during(format_args!("cannot remove {}", installation.folder.display())))?;
         }
-        table.add(scenario, columns);
+        table.add(&scenario.name(), columns);
         Ok(())
     });
     // The scenarios before a failure have taken minutes, and their figures hold.
-    match table.is_empty() {
-        true => {}
-        false if options.json => println!("{:#}", table.as_json()),
-        false => print!("{table}"),
-    }
+    table.print(options.json);
     outcome
 }
 

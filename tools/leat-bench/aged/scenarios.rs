@@ -8,10 +8,10 @@ use serde_json::json;
 
 use super::args::Scenario;
 use super::client::{Client, Entry, Windows};
-use super::table::Row;
 use super::trial::Trial;
 use crate::failure::Outcome;
 use crate::results::report::number;
+use crate::results::table::Row;
 
 /// For stores whose layout does not depend on the size of commits. nats-server drops publishes when too many wait.
 const PIPELINED: Windows = Windows { messages: 1000, in_flight: 4 };

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use super::args::Aged;
 use super::client::Client;
 use super::files;
-use super::table::Row;
 use crate::failure::{Failure, Outcome};
 use crate::pinger::Pinger;
 use crate::process::{Installation, Process};
 use crate::procfs::ProcessProbe;
+use crate::results::table::Row;
 use crate::units::ServerUrl;
 
 /// Repetitions of a work after its cold round.

@@ -4,3 +4,4 @@ pub(crate) mod figures;
 pub(crate) mod progress;
 pub(crate) mod report;
 pub(crate) mod stats;
+pub(crate) mod table;

@@ -5,61 +5,68 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::args::Scenario;
-use crate::results::report::number;
+use super::report::number;
 
 /// One figure of one server. Less is better in all of them.
-pub(super) struct Row {
+pub(crate) struct Row {
     work: String,
     figure: &'static str,
     unit: &'static str,
     value: f64,
     /// The measurement was given up at this value.
-    pub(super) is_lower_bound: bool,
+    pub(crate) is_lower_bound: bool,
 }
 
-pub(super) struct Table {
+pub(crate) struct Table {
     servers: Vec<String>,
-    /// Each has the same row of every server.
-    lines: Vec<(Scenario, Vec<Row>)>,
+    /// Each has the name of its scenario, and the same row of every server.
+    lines: Vec<(String, Vec<Row>)>,
 }
 
 impl Row {
-    pub(super) fn time(work: &str, figure: &'static str, time: Duration) -> Row {
-        Row { work: work.to_owned(), figure, unit: "ms", value: time.as_secs_f64() * 1e3, is_lower_bound: false }
+    pub(crate) fn new(work: &str, figure: &'static str, unit: &'static str, value: f64) -> Row {
+        Row { work: work.to_owned(), figure, unit, value, is_lower_bound: false }
     }
 
-    pub(super) fn bytes(work: &str, figure: &'static str, bytes: u64) -> Row {
-        let value = bytes as f64 / f64::from(1 << 20);
-        Row { work: work.to_owned(), figure, unit: "MiB", value, is_lower_bound: false }
+    pub(crate) fn time(work: &str, figure: &'static str, time: Duration) -> Row {
+        Row::new(work, figure, "ms", time.as_secs_f64() * 1e3)
+    }
+
+    pub(crate) fn bytes(work: &str, figure: &'static str, bytes: u64) -> Row {
+        Row::new(work, figure, "MiB", bytes as f64 / f64::from(1 << 20))
     }
 }
 
 impl Table {
-    pub(super) fn new(servers: Vec<String>) -> Table {
+    pub(crate) fn new(servers: Vec<String>) -> Table {
         Table { servers, lines: Vec::new() }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.lines.is_empty()
-    }
-
     /// Adds the rows of a scenario, which come server by server.
-    pub(super) fn add(&mut self, scenario: Scenario, columns: Vec<Vec<Row>>) {
+    pub(crate) fn add(&mut self, scenario: &str, columns: Vec<Vec<Row>>) {
         let mut columns: Vec<_> = columns.into_iter().map(Vec::into_iter).collect();
         while let Some(rows) = columns.iter_mut().map(Iterator::next).collect::<Option<Vec<Row>>>() {
             assert!(rows.iter().all(|row| (&row.work, row.figure) == (&rows[0].work, rows[0].figure)));
-            self.lines.push((scenario, rows));
+            self.lines.push((scenario.to_owned(), rows));
         }
     }
 
-    pub(super) fn as_json(&self) -> Value {
+    /// Prints it, unless it is empty.
+    pub(crate) fn print(&self, as_json: bool) {
+        match self.lines.is_empty() {
+            true => {}
+            false if as_json => println!("{:#}", self.as_json()),
+            false => print!("{self}"),
+        }
+    }
+
+    fn as_json(&self) -> Value {
         let lines = self.lines.iter().map(|(scenario, rows)| {
             let values: Vec<_> =
                 rows.iter().map(|row| json!({"value": row.value, "is_lower_bound": row.is_lower_bound})).collect();
             let Row { work, figure, unit, .. } = &rows[0];
             json!({
-                "scenario": scenario.name(), "work": work, "figure": figure, "unit": unit, "values": values,
+                "scenario": scenario, "work": work, "figure": figure, "unit": unit, "values": values,
                 "ratio": ratio(rows),
             })
         });
@@ -78,7 +85,7 @@ impl fmt::Display for Table {
             match last.replace((scenario, work)) {
                 Some(last) if last == (scenario, work) => write!(f, "| |")?,
                 Some((last, _)) if last == scenario => write!(f, "| {work} |")?,
-                _ => write!(f, "| **{}**: {work} |", scenario.name())?,
+                _ => write!(f, "| **{scenario}**: {work} |")?,
             }
             write!(f, " {figure}, {unit} |")?;
             for row in rows {
