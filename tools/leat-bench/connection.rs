@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::failure::{Failure, Outcome};
 use crate::load::client::connect_line;
+use crate::sys;
 use crate::units::ServerUrl;
 
 /// Longest wait for an answer that a server owes.
@@ -208,4 +209,17 @@ pub(crate) async fn log_in(
 /// Drives connections on the thread that blocks on it.
 pub(crate) fn runtime() -> Outcome<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
+}
+
+/// Drops the work at Ctrl-C.
+pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    let interruption = async {
+        while !sys::stop_asked() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::select! {
+        outcome = work => outcome,
+        () = interruption => Err(Failure::new("interrupted")),
+    }
 }

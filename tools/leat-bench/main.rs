@@ -2,6 +2,7 @@
 
 mod aged;
 mod args;
+mod cluster;
 mod compare;
 mod connection;
 mod embedded;

@@ -98,6 +98,12 @@ impl Installation {
         Ok(())
     }
 
+    /// Removes the folder.
+    pub(crate) fn remove(self) -> Outcome<()> {
+        fs::remove_dir_all(&self.folder)
+            .map_err(Failure::during(format_args!("cannot remove {}", self.folder.display())))
+    }
+
     /// The folder of the store.
     pub(crate) fn store(&self) -> PathBuf {
         self.folder.join("store")

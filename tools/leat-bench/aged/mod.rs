@@ -9,12 +9,10 @@ mod files;
 mod scenarios;
 mod trial;
 
-use std::time::Duration;
-
 use self::args::{Aged, Scenario};
 use self::trial::Trial;
 use crate::args::Options;
-use crate::connection::runtime;
+use crate::connection::{runtime, unless_interrupted};
 use crate::failure::{Failure, Outcome};
 use crate::process::{Installation, name_of};
 use crate::results::table::{Row, Table};
@@ -40,10 +38,10 @@ pub(crate) fn run(options: &Options, aged: &Aged) -> Outcome<()> {
             }
             let mut installation = Installation::new(binary, args, "aged")?;
             installation.cpu = Some(cpu);
-            let rows = runtime.block_on(measure(scenario, &installation, aged));
-            let removed = std::fs::remove_dir_all(&installation.folder);
+            let rows = runtime.block_on(unless_interrupted(measure(scenario, &installation, aged)));
+            let removed = installation.remove();
             columns.push(rows.map_err(|failure| Failure::new(format!("{label}: {failure}")))?);
-            removed.map_err(Failure::during(format_args!("cannot remove {}", installation.folder.display())))?;
+            removed?;
         }
         table.add(&scenario.name(), columns);
         Ok(())
@@ -55,20 +53,9 @@ pub(crate) fn run(options: &Options, aged: &Aged) -> Outcome<()> {
 
 /// Runs a scenario. Its server has ended when this returns.
 async fn measure(scenario: Scenario, installation: &Installation, aged: &Aged) -> Outcome<Vec<Row>> {
-    let rows = async {
-        let mut trial = Trial::start(installation, aged).await?;
-        let outcome = scenarios::run(scenario, &mut trial).await;
-        trial.finish(outcome)
-    };
-    let interruption = async {
-        while !sys::stop_asked() {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    };
-    tokio::select! {
-        rows = rows => rows,
-        () = interruption => Err(Failure::new("interrupted")),
-    }
+    let mut trial = Trial::start(installation, aged).await?;
+    let outcome = scenarios::run(scenario, &mut trial).await;
+    trial.finish(outcome)
 }
 
 /// Pins this thread, and returns the CPU for the servers: another one, if there is any.

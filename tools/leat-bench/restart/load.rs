@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::cluster::Cluster;
+use crate::cluster::Cluster;
 use crate::connection::{Connection, Inbox, Message};
 use crate::failure::Outcome;
 

@@ -1,8 +1,8 @@
 //! `leat-bench restart`: what clients notice when the leader of their stream changes. `perf/restarts.md` describes the method.
 
 pub(crate) mod args;
-mod cluster;
 mod load;
+mod stream;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -11,10 +11,9 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use self::args::{Change, Restart};
-use self::cluster::{Cluster, SERVERS};
 use self::load::{Load, SILENCE, Tally};
 use crate::args::Options;
-use crate::connection::runtime;
+use crate::cluster::{Cluster, SERVERS};
 use crate::failure::{Failure, Outcome};
 use crate::pinger::Pinger;
 use crate::process::{Installation, name_of};
@@ -32,29 +31,24 @@ pub(crate) fn run(options: &Options, restart: &Restart) -> Outcome<()> {
         return Err(Failure::new("restart takes --binary and --peer, not --embedded or --compare"));
     }
     let own = (&restart.binary, restart.binary_args.as_deref());
-    let (runtime, mut rows) = (runtime()?, Vec::new());
+    let mut rows = Vec::new();
     let outcome =
         [own].into_iter().chain(restart.peer.iter().map(|peer| (peer, None))).try_for_each(|(binary, args)| {
             let (name, installation) = (name_of(binary)?, Installation::new(binary, args, "restart")?);
-            let measured = runtime.block_on(async {
-                let mut cluster = Cluster::start(&installation, restart).await?;
+            Cluster::run(installation, |runtime, cluster| {
+                runtime.block_on(stream::create(cluster, restart))?;
                 for &change in &restart.changes {
                     if !options.quiet {
                         eprintln!("{} on {name}", change.name());
                     }
                     let mut tally = Tally::default();
                     for _ in 0..restart.times {
-                        measure(&mut cluster, change, &mut tally).await?;
+                        runtime.block_on(measure(cluster, change, &mut tally))?;
                     }
                     rows.push(row(&name, change, tally));
                 }
                 Ok(())
-            });
-            let folder = &installation.folder;
-            measured.and(
-                std::fs::remove_dir_all(folder)
-                    .map_err(Failure::during(format_args!("cannot remove {}", folder.display()))),
-            )
+            })
         });
     print(rows, options.json);
     outcome
@@ -65,14 +59,14 @@ async fn measure(cluster: &mut Cluster, change: Change, tally: &mut Tally) -> Ou
     if sys::stop_asked() {
         return Err(Failure::new("interrupted"));
     }
-    let leader = cluster.await_leader().await?;
+    let leader = stream::await_leader(cluster).await?;
     let load = Load::connect(cluster, (leader + fastrand::usize(1..SERVERS)) % SERVERS, tally).await?;
     let staying = (0..SERVERS).filter(|server| *server != leader || change.signal().is_none());
     let (pingers, is_over) =
         (Vec::from_iter(staying.map(|it| Pinger::start(cluster.url(it).clone()))), Cell::new(false));
     let operator = async {
         sleep(MARGIN.mul_f64(1.0 + fastrand::f64())).await;
-        let (changed, ()) = tokio::join!(cluster.change(leader, change), sleep(SILENCE));
+        let (changed, ()) = tokio::join!(stream::change(cluster, leader, change), sleep(SILENCE));
         sleep(MARGIN).await;
         is_over.set(true);
         changed

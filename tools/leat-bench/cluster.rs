@@ -1,0 +1,147 @@
+//! Three servers from a given binary, with their default settings and routes to each other.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::runtime::Runtime;
+use tokio::time::{sleep, timeout};
+
+use crate::connection::{Connection, TIMEOUT, runtime, unless_interrupted};
+use crate::failure::{Failure, Outcome};
+use crate::process::{Installation, Process, reserve_port};
+use crate::units::ServerUrl;
+
+pub(crate) const SERVERS: usize = 3;
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Requests under way while streams are filled and consumers are made.
+const WINDOW: usize = 1000;
+
+/// Each server has its place as its name.
+pub(crate) struct Cluster(Vec<Server>);
+
+struct Server {
+    installation: Installation,
+    process: Option<Process>,
+    url: ServerUrl,
+    monitor: TcpSocket,
+    _route: TcpSocket,
+}
+
+impl Cluster {
+    /// Does work on new servers in the folder of `installation`. They and the folder are gone when this returns.
+    pub(crate) fn run<T>(
+        installation: Installation,
+        work: impl FnOnce(&Runtime, &mut Self) -> Outcome<T>,
+    ) -> Outcome<T> {
+        let outcome = runtime().and_then(|runtime| {
+            let mut cluster = runtime.block_on(unless_interrupted(Self::start(&installation)))?;
+            let outcome = work(&runtime, &mut cluster);
+            // The end of a server explains whatever else has failed.
+            cluster.0.iter_mut().try_for_each(Server::ensure_running).and(outcome)
+        });
+        let removed = installation.remove();
+        outcome.and_then(|result| removed.map(|()| result))
+    }
+
+    async fn start(installation: &Installation) -> Outcome<Self> {
+        let routes = (0..SERVERS).map(|_| reserve_port()).collect::<Outcome<Vec<_>>>()?;
+        let urls = routes.iter().map(|it| Ok(format!("nats://{}", it.local_addr()?))).collect::<Outcome<Vec<_>>>()?;
+        let mut cluster = Self(Vec::new());
+        for (number, route) in routes.into_iter().enumerate() {
+            let (mut installation, monitor) = (installation.below(&number.to_string())?, reserve_port()?);
+            let (port, own, all) = (monitor.local_addr()?.port(), &urls[number], urls.join(","));
+            let args = format!("-n {number} -m {port} --cluster_name bench --cluster {own} --routes {all}");
+            installation.args.extend(args.split(' ').map(Into::into));
+            let (process, url) = installation.start(&[]).await?;
+            cluster.0.push(Server { installation, process: Some(process), url, monitor, _route: route });
+        }
+        cluster.await_health().await?;
+        Ok(cluster)
+    }
+
+    pub(crate) fn url(&self, server: usize) -> &ServerUrl {
+        &self.0[server].url
+    }
+
+    /// Sends a server a signal, and starts it again when it has ended.
+    pub(crate) async fn restart(&mut self, server: usize, signal: i32) -> Outcome<()> {
+        let server = &mut self.0[server];
+        let mut process = server.process.take().expect("all servers run between two restarts");
+        process.signal(signal);
+        server.installation.wait_for_end(process).await?;
+        let (process, url) = server.installation.start(&[]).await?;
+        (server.process, server.url) = (Some(process), url);
+        Ok(())
+    }
+
+    pub(crate) async fn await_health(&self) -> Outcome<()> {
+        let begin = Instant::now();
+        for server in &self.0 {
+            while !matches!(timeout(TIMEOUT, server.is_healthy()).await, Ok(Ok(true))) {
+                if begin.elapsed() > RECOVERY_TIMEOUT {
+                    return Err(server.installation.failure("a server does not become healthy"));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends requests, each a subject and a body, through a server. All must succeed.
+    pub(crate) async fn request_all(
+        &self,
+        server: usize,
+        requests: impl Iterator<Item = (String, String)>,
+    ) -> Outcome<()> {
+        let mut connection = Connection::open(self.url(server)).await?;
+        let (mut requests, inbox) = (requests.peekable(), connection.subscribe());
+        while requests.peek().is_some() {
+            let window = Vec::from_iter(requests.by_ref().take(WINDOW));
+            window.iter().for_each(|(subject, body)| connection.publish(subject, Some(&inbox), "", body.as_bytes()));
+            for (subject, _) in window {
+                let answer = connection.receive_any(TIMEOUT).await?;
+                let answer = answer.ok_or_else(|| Failure::new(format!("no answer to {subject}")))?;
+                if !answer.json()?["error"].is_null() {
+                    return Err(answer.unexpected());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Repeats a request until it succeeds, and `read` finds what it wants in the answer.
+    pub(crate) async fn insist<T>(&self, call: &str, body: &Value, read: impl Fn(&Value) -> Option<T>) -> Outcome<T> {
+        let (mut connection, begin) = (Connection::open(self.url(0)).await?, Instant::now());
+        loop {
+            let inbox = connection.reply_inbox();
+            connection.publish(&format!("$JS.API.{call}"), Some(&inbox), "", body.to_string().as_bytes());
+            let answer = connection.receive(&inbox, Duration::from_secs(3)).await?.and_then(|it| it.json().ok());
+            if let Some(found) = answer.as_ref().filter(|it| it["error"].is_null()).and_then(&read) {
+                return Ok(found);
+            }
+            if begin.elapsed() > RECOVERY_TIMEOUT {
+                return Err(Failure::new(format!("{call} is answered with {}", answer.unwrap_or_default())));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl Server {
+    fn ensure_running(&mut self) -> Outcome<()> {
+        match self.process.as_mut().and_then(Process::exit_status) {
+            Some(status) => Err(self.installation.failure(&format!("a server has ended by itself ({status})"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn is_healthy(&self) -> std::io::Result<bool> {
+        let (mut socket, mut head) = (TcpStream::connect(self.monitor.local_addr()?).await?, [0; "HTTP/1.0 200".len()]);
+        socket.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await?;
+        socket.read_exact(&mut head).await?;
+        Ok(head.ends_with(b"200"))
+    }
+}
