@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 
 use crate::aged::args::Aged;
+use crate::everyday::args::{Everyday, Workload};
 use crate::js;
 use crate::js::args::StreamOptions;
 use crate::report::args::ReportOptions;
@@ -279,6 +280,9 @@ pub(crate) enum Mode {
     Aged(Aged),
     /// Count what clients notice of step-downs, rolling restarts and kills, as a Markdown table. Starts three servers itself
     Restart(Restart),
+    /// Measure what ordinary applications cost three servers: CPU time and bytes written per operation, and latency, as a
+    /// Markdown table. Starts the servers itself; each run has a window of --duration [default: 8s]
+    Everyday(Everyday),
     /// A server that does next to nothing, to find the limits of this program
     #[command(hide = true)]
     Sink {
@@ -340,6 +344,7 @@ impl Mode {
             Mode::Verify(_) => "verify",
             Mode::Aged(_) => "aged",
             Mode::Restart(_) => "restart",
+            Mode::Everyday(_) => "everyday",
             Mode::Sink { .. } => "sink",
         }
     }
@@ -376,6 +381,9 @@ impl Mode {
             Mode::Stan { cluster, work } => {
                 json!({ "cluster": cluster, "work": work.name(), "work_options": work.as_json() })
             }
+            Mode::Everyday(everyday) => json!({
+                "workloads": Vec::from_iter(everyday.workloads().map(Workload::name)), "tls": everyday.tls.are_given(),
+            }),
             Mode::Suite { .. }
             | Mode::Report(_)
             | Mode::Verify(_)

@@ -1,5 +1,6 @@
 //! Three servers from a given binary, with their default settings and routes to each other.
 
+use std::fs::{self, File};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -11,6 +12,9 @@ use tokio::time::{sleep, timeout};
 use crate::connection::{Connection, TIMEOUT, runtime, unless_interrupted};
 use crate::failure::{Failure, Outcome};
 use crate::process::{Installation, Process, reserve_port};
+use crate::procfs::ProcessProbe;
+use crate::sys;
+use crate::tls::Tls;
 use crate::units::ServerUrl;
 
 pub(crate) const SERVERS: usize = 3;
@@ -19,8 +23,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Requests under way while streams are filled and consumers are made.
 const WINDOW: usize = 1000;
 
-/// Each server has its place as its name.
-pub(crate) struct Cluster(Vec<Server>);
+pub(crate) struct Cluster {
+    /// Each has its place as its name.
+    servers: Vec<Server>,
+    tls: Option<Tls>,
+}
 
 struct Server {
     installation: Installation,
@@ -34,41 +41,81 @@ impl Cluster {
     /// Does work on new servers in the folder of `installation`. They and the folder are gone when this returns.
     pub(crate) fn run<T>(
         installation: Installation,
+        tls: Option<Tls>,
         work: impl FnOnce(&Runtime, &mut Self) -> Outcome<T>,
     ) -> Outcome<T> {
         let outcome = runtime().and_then(|runtime| {
-            let mut cluster = runtime.block_on(unless_interrupted(Self::start(&installation)))?;
+            let mut cluster = runtime.block_on(unless_interrupted(Self::start(&installation, tls)))?;
             let outcome = work(&runtime, &mut cluster);
             // The end of a server explains whatever else has failed.
-            cluster.0.iter_mut().try_for_each(Server::ensure_running).and(outcome)
+            cluster.servers.iter_mut().try_for_each(Server::ensure_running).and(outcome)
         });
         let removed = installation.remove();
         outcome.and_then(|result| removed.map(|()| result))
     }
 
-    async fn start(installation: &Installation) -> Outcome<Self> {
+    async fn start(installation: &Installation, tls: Option<Tls>) -> Outcome<Self> {
         let routes = (0..SERVERS).map(|_| reserve_port()).collect::<Outcome<Vec<_>>>()?;
         let urls = routes.iter().map(|it| Ok(format!("nats://{}", it.local_addr()?))).collect::<Outcome<Vec<_>>>()?;
-        let mut cluster = Self(Vec::new());
+        let mut cluster = Self { servers: Vec::new(), tls };
         for (number, route) in routes.into_iter().enumerate() {
             let (mut installation, monitor) = (installation.below(&number.to_string())?, reserve_port()?);
             let (port, own, all) = (monitor.local_addr()?.port(), &urls[number], urls.join(","));
             let args = format!("-n {number} -m {port} --cluster_name bench --cluster {own} --routes {all}");
             installation.args.extend(args.split(' ').map(Into::into));
+            if let Some(tls) = &cluster.tls {
+                let file = installation.folder.join("server.conf");
+                fs::write(&file, &tls.server_config)?;
+                installation.args.extend(["-c".into(), file.into()]);
+            }
             let (process, url) = installation.start(&[]).await?;
-            cluster.0.push(Server { installation, process: Some(process), url, monitor, _route: route });
+            cluster.servers.push(Server { installation, process: Some(process), url, monitor, _route: route });
         }
+        // A certificate that is not trusted would show only as routes that never come up.
+        cluster.connect(0).await?;
         cluster.await_health().await?;
         Ok(cluster)
     }
 
     pub(crate) fn url(&self, server: usize) -> &ServerUrl {
-        &self.0[server].url
+        &self.servers[server].url
+    }
+
+    pub(crate) async fn connect(&self, server: usize) -> Outcome<Connection> {
+        Connection::open_with(self.url(server), self.tls.as_ref().map(|tls| &tls.connector)).await
+    }
+
+    /// For the CPU time of all servers.
+    pub(crate) fn probe(&self) -> Outcome<ProcessProbe> {
+        ProcessProbe::new(&Vec::from_iter(self.processes().map(Process::pid)))
+    }
+
+    /// What all servers have written to disk.
+    pub(crate) fn written_bytes(&self) -> Outcome<u64> {
+        let bytes: Option<u64> = self.processes().map(Process::written_bytes).sum();
+        bytes.ok_or_else(|| Failure::new("cannot read the servers' counters in /proc"))
+    }
+
+    /// Leaves no dirty page in the file system of the stores.
+    pub(crate) fn sync_stores(&self) -> Outcome<()> {
+        let synced = File::open(&self.servers[0].installation.folder).and_then(|folder| sys::sync_file_system(&folder));
+        synced.map_err(Failure::during("cannot flush the stores"))
+    }
+
+    fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.servers.iter().filter_map(|server| server.process.as_ref())
+    }
+
+    /// Makes a stream with a replica on each server. Healthy servers may need a moment before they can place one.
+    pub(crate) async fn create_stream(&self, mut config: Value) -> Outcome<()> {
+        config["num_replicas"] = SERVERS.into();
+        let call = format!("STREAM.CREATE.{}", config["name"].as_str().expect("a stream has a name"));
+        self.insist(&call, &config, |_| Some(())).await
     }
 
     /// Sends a server a signal, and starts it again when it has ended.
     pub(crate) async fn restart(&mut self, server: usize, signal: i32) -> Outcome<()> {
-        let server = &mut self.0[server];
+        let server = &mut self.servers[server];
         let mut process = server.process.take().expect("all servers run between two restarts");
         process.signal(signal);
         server.installation.wait_for_end(process).await?;
@@ -79,7 +126,7 @@ impl Cluster {
 
     pub(crate) async fn await_health(&self) -> Outcome<()> {
         let begin = Instant::now();
-        for server in &self.0 {
+        for server in &self.servers {
             while !matches!(timeout(TIMEOUT, server.is_healthy()).await, Ok(Ok(true))) {
                 if begin.elapsed() > RECOVERY_TIMEOUT {
                     return Err(server.installation.failure("a server does not become healthy"));
@@ -96,7 +143,7 @@ impl Cluster {
         server: usize,
         requests: impl Iterator<Item = (String, String)>,
     ) -> Outcome<()> {
-        let mut connection = Connection::open(self.url(server)).await?;
+        let mut connection = self.connect(server).await?;
         let (mut requests, inbox) = (requests.peekable(), connection.subscribe());
         while requests.peek().is_some() {
             let window = Vec::from_iter(requests.by_ref().take(WINDOW));
@@ -114,7 +161,7 @@ impl Cluster {
 
     /// Repeats a request until it succeeds, and `read` finds what it wants in the answer.
     pub(crate) async fn insist<T>(&self, call: &str, body: &Value, read: impl Fn(&Value) -> Option<T>) -> Outcome<T> {
-        let (mut connection, begin) = (Connection::open(self.url(0)).await?, Instant::now());
+        let (mut connection, begin) = (self.connect(0).await?, Instant::now());
         loop {
             let inbox = connection.reply_inbox();
             connection.publish(&format!("$JS.API.{call}"), Some(&inbox), "", body.to_string().as_bytes());

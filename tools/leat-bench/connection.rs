@@ -3,11 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use leat::topology::client::{NatsClient, Received};
+use leat::topology::client::{NatsClient, Received, Socket};
 use leat::wire::client::{ClientError, OwnedMessage, ServerInfo, publish};
+use rustls_pki_types::ServerName;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_rustls::TlsConnector;
 
 use crate::failure::{Failure, Outcome};
 use crate::load::client::connect_line;
@@ -22,7 +24,7 @@ const REPLIES_SID: u64 = 0;
 
 /// A logged-in connection.
 pub(crate) struct Connection {
-    client: NatsClient<TcpStream>,
+    client: NatsClient,
     /// What one read has brought and nobody has taken yet.
     received: VecDeque<Message>,
     /// What its inboxes begin with.
@@ -50,12 +52,25 @@ pub(crate) struct Message {
 impl Connection {
     /// Connects and logs in.
     pub(crate) async fn open(url: &ServerUrl) -> Outcome<Connection> {
+        Connection::open_with(url, None).await
+    }
+
+    /// The same with TLS, if there is a connector. The handshake comes before INFO.
+    pub(crate) async fn open_with(url: &ServerUrl, tls: Option<&TlsConnector>) -> Outcome<Connection> {
         let socket = timeout(TIMEOUT, TcpStream::connect((url.host.as_str(), url.port))).await;
         let socket = socket.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let socket = socket.map_err(Failure::during(format_args!("cannot connect to {url}")))?;
         let prefix = format!("_INBOX.{:016x}", fastrand::u64(..));
-        let client = log_in(socket, url, format!("SUB {prefix}.r.* {REPLIES_SID}\r\n").as_bytes()).await;
-        let client = client.map_err(|error| Failure::new(format!("{url}: {}", Failure::from(error))))?;
+        let subs = format!("SUB {prefix}.r.* {REPLIES_SID}\r\n");
+        let client = async {
+            socket.set_nodelay(true)?;
+            let socket: Box<dyn Socket> = match tls {
+                Some(connector) => Box::new(secure(socket, url, connector).await.map_err(ClientError::Handshake)?),
+                None => Box::new(socket),
+            };
+            log_in(socket, url, subs.as_bytes(), tls.is_some()).await
+        };
+        let client = client.await.map_err(|error| Failure::new(format!("{url}: {}", Failure::from(error))))?;
         Ok(Connection { client, received: VecDeque::new(), prefix, last_inbox: REPLIES_SID, pongs_due: 0 })
     }
 
@@ -188,15 +203,20 @@ impl Message {
     }
 }
 
+async fn secure(socket: TcpStream, url: &ServerUrl, connector: &TlsConnector) -> std::io::Result<impl Socket + use<>> {
+    let name = ServerName::try_from(url.host.clone()).map_err(std::io::Error::other)?;
+    timeout(TIMEOUT, connector.connect(name, socket)).await?
+}
+
 /// Logs in, and waits until the server has taken the SUB lines. No complete command is left in the input.
-pub(crate) async fn log_in(
-    socket: TcpStream,
+pub(crate) async fn log_in<S: Socket>(
+    socket: S,
     url: &ServerUrl,
     subs: &[u8],
-) -> Result<NatsClient<TcpStream>, ClientError> {
-    socket.set_nodelay(true)?;
+    is_secure: bool,
+) -> Result<NatsClient<S>, ClientError> {
     let mut client = NatsClient::open(socket, TIMEOUT).await?;
-    if client.info.tls_required {
+    if client.info.tls_required && !is_secure {
         return Err(ClientError::NoTls);
     }
     client.execute(&[&connect_line(url), subs].concat()).await?;

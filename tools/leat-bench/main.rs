@@ -6,6 +6,7 @@ mod cluster;
 mod compare;
 mod connection;
 mod embedded;
+mod everyday;
 mod failure;
 mod fleet;
 mod js;
@@ -20,6 +21,7 @@ mod restart;
 pub(crate) mod results;
 mod stan;
 mod sys;
+mod tls;
 mod units;
 mod verify;
 

@@ -133,7 +133,7 @@ impl Installation {
     fn address(&self) -> Option<ServerUrl> {
         // A file that is still being written does not parse yet.
         let ports: Value = serde_json::from_slice(&fs::read(self.ports_files().next()?).ok()?).ok()?;
-        ports["nats"][0].as_str()?.parse().ok()
+        ports["nats"][0].as_str()?.trim_start_matches("tls://").parse().ok()
     }
 }
 

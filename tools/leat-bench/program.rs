@@ -14,7 +14,7 @@ use crate::procfs::ProcessProbe;
 use crate::results::progress::Progress;
 use crate::results::report;
 use crate::results::stats::hgrm;
-use crate::{aged, restart, sys, verify};
+use crate::{aged, everyday, restart, sys, verify};
 
 /// Pairs of runs for a comparison unless told otherwise.
 const ROUNDS_COMPARED: usize = 5;
@@ -45,6 +45,9 @@ pub(crate) fn run(cli: &Cli) -> Outcome<Verdict> {
     }
     if let Some(Mode::Restart(args)) = &cli.mode {
         return restart::run(&cli.options, args).map(|()| Verdict::Sound);
+    }
+    if let Some(Mode::Everyday(args)) = &cli.mode {
+        return everyday::run(&cli.options, args).map(|()| Verdict::Sound);
     }
     let mut options = cli.options.clone();
     let servers = Servers::find(&mut options)?;

@@ -8,6 +8,9 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
 /// How many readiness events one wait takes at most.
 const EVENTS_PER_WAIT: usize = 1024;
 
@@ -113,6 +116,25 @@ pub(crate) fn now_ns() -> u64 {
     read_clock(libc::CLOCK_MONOTONIC).unwrap_or(0)
 }
 
+/// A descriptor that has eight bytes to read at this time of [`now_ns`], and again after each interval. It never blocks.
+pub(crate) fn periodic_timer(first_ns: u64, interval_ns: u64) -> io::Result<AsyncFd<std::fs::File>> {
+    // SAFETY: the arguments are integers.
+    let fd = unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC) };
+    if fd < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor is new, and nobody else has it.
+    let timer = unsafe { std::fs::File::from_raw_fd(fd) };
+    let times = libc::itimerspec { it_value: timespec(first_ns), it_interval: timespec(interval_ns) };
+    // SAFETY: the descriptor is open and `times` is valid for the call; a null pointer asks for no former setting.
+    let rc = unsafe { libc::timerfd_settime(fd, libc::TFD_TIMER_ABSTIME, &times, std::ptr::null_mut()) };
+    if rc < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: a file keeps its descriptor open and the same until it is dropped, and no caller replaces it.
+    Ok(unsafe { AsyncFd::register_with_interest(timer, Interest::READABLE) }?)
+}
+
 /// CPU time of this process so far, all threads, in nanoseconds.
 pub(crate) fn own_cpu_ns() -> u64 {
     read_clock(libc::CLOCK_PROCESS_CPUTIME_ID).unwrap_or(0)
@@ -189,6 +211,13 @@ pub(crate) fn drop_from_page_cache(file: &std::fs::File) -> io::Result<()> {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code)),
     }
+}
+
+/// Writes all dirty pages of the file system that has this file or folder.
+pub(crate) fn sync_file_system(file: &std::fs::File) -> io::Result<()> {
+    // SAFETY: the descriptor is open for the call.
+    let rc = unsafe { libc::syncfs(file.as_raw_fd()) };
+    if rc < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// The CPUs the calling thread may use.

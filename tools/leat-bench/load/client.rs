@@ -111,7 +111,9 @@ impl LoadConnection {
         let stream = stream.map_err(Failure::during(format_args!("cannot connect to {url}")))?;
         let logged_in = runtime()?.block_on(async {
             stream.set_nonblocking(true)?;
-            let (stream, unread) = log_in(stream.try_into()?, url, subscriptions).await?.input.into_parts();
+            stream.set_nodelay(true)?;
+            let stream = tokio::net::TcpStream::from_std(stream)?;
+            let (stream, unread) = log_in(stream, url, subscriptions, false).await?.input.into_parts();
             Ok((stream.into_std()?, unread))
         });
         let (stream, unread) = logged_in.map_err(|error| match error {

@@ -13,17 +13,15 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use rustls::client::Resumption;
-use rustls::crypto::ring;
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ClientConnection};
+use rustls_pki_types::ServerName;
 
 use super::client::{connect_line, resolve};
 use super::roles::latency_histogram;
 use crate::failure::{Failure, Outcome};
 use crate::modes::connect::connect_without_waiting;
 use crate::sys::{self, Poller, now_ns};
+use crate::tls::client_config;
 use crate::units::{CpuList, ServerUrl};
 
 /// Longest wait for a connection to get its PONG.
@@ -56,7 +54,7 @@ pub(crate) struct Handshakes {
 impl Storm {
     /// Begins to open connections to `url`, `at_once` at a time.
     pub(crate) fn begin(url: &ServerUrl, at_once: usize, authorities: &Path, cpus: Option<&CpuList>) -> Outcome<Storm> {
-        let config = Arc::new(config(authorities)?);
+        let config = Arc::new(client_config(authorities)?);
         let name = ServerName::try_from(url.host.clone())
             .map_err(|error| Failure::new(format!("{}: no name that a certificate can have: {error}", url.host)))?;
         let mut login = connect_line(url);
@@ -96,24 +94,6 @@ impl Drop for Storm {
             let _ = thread.join();
         }
     }
-}
-
-/// Full handshakes only, of whatever version the server prefers.
-fn config(authorities: &Path) -> Outcome<ClientConfig> {
-    let unreadable = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", authorities.display()));
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(authorities).map_err(|error| unreadable(&error))? {
-        roots.add(certificate.map_err(|error| unreadable(&error))?).map_err(|error| unreadable(&error))?;
-    }
-    if roots.is_empty() {
-        return Err(unreadable(&"no certificate in it"));
-    }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| Failure::new(format!("error in TLS configuration: {error}")))?;
-    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
-    config.resumption = Resumption::disabled();
-    Ok(config)
 }
 
 /// What all connections have in common.

@@ -97,6 +97,7 @@ impl Job {
             | Mode::Verify(_)
             | Mode::Aged(_)
             | Mode::Restart(_)
+            | Mode::Everyday(_)
             | Mode::Sink { .. } => {
                 return Err(Failure::new(format!("`{}` is not a single piece of work", self.mode.name())));
             }
@@ -197,6 +198,7 @@ pub(crate) fn describe(mode: &Mode, options: &Options) -> String {
         Mode::Verify(_) => "verify".to_owned(),
         Mode::Aged(_) => "aged".to_owned(),
         Mode::Restart(_) => "restart".to_owned(),
+        Mode::Everyday(_) => "everyday".to_owned(),
         Mode::Sink { .. } => "sink".to_owned(),
     };
     match options.rate {

@@ -35,7 +35,7 @@ pub(crate) fn run(options: &Options, restart: &Restart) -> Outcome<()> {
     let outcome =
         [own].into_iter().chain(restart.peer.iter().map(|peer| (peer, None))).try_for_each(|(binary, args)| {
             let (name, installation) = (name_of(binary)?, Installation::new(binary, args, "restart")?);
-            Cluster::run(installation, |runtime, cluster| {
+            Cluster::run(installation, None, |runtime, cluster| {
                 runtime.block_on(stream::create(cluster, restart))?;
                 for &change in &restart.changes {
                     if !options.quiet {

@@ -8,10 +8,10 @@ use crate::failure::Outcome;
 
 pub(super) async fn create(cluster: &Cluster, options: &Restart) -> Outcome<()> {
     let config = json!({
-        "name": "S", "subjects": ["S.>"], "num_replicas": SERVERS, "max_msgs_per_subject": 1, "allow_direct": true,
+        "name": "S", "subjects": ["S.>"], "max_msgs_per_subject": 1, "allow_direct": true,
         "max_consumers": i32::MAX,
     });
-    cluster.insist("STREAM.CREATE.S", &config, |_| Some(())).await?;
+    cluster.create_stream(config).await?;
     let keys = (0..=options.keys).map(|key| (format!("S.key.{key}"), "value".to_owned()));
     let consumers = (0..options.consumers).map(|name| {
         let config = json!({"ack_policy": "explicit", "durable_name": name.to_string(), "filter_subject": format!("S.key.{name}")});
