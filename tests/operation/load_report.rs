@@ -65,7 +65,7 @@ fn a_report_has_its_charts_and_every_round_and_can_be_published() {
     assert_ends(&output.expect("leat-bench should start"), 0, "");
 
     let rows = rows(&out);
-    assert_eq!(rows.len(), 5);
+    assert_eq!(rows.len(), 6);
     for row in &rows {
         let rounds = ["runs_a", "runs_b"].map(|side| row[side].as_array().map(Vec::len));
         assert!(is_done(row) && rounds == [Some(2); 2], "{row:#}");
@@ -82,6 +82,24 @@ fn a_report_has_its_charts_and_every_round_and_can_be_published() {
     for text in charts.into_iter().chain(["report.md", "report.json"]).map(|name| read(&out, name)) {
         assert!(!text.contains("s3cret") && !text.contains(&*temporary.path().to_string_lossy()), "{text}");
     }
+}
+
+#[test]
+fn the_rows_with_three_servers_start_them_and_leave_nothing() {
+    let (server, out, stores, leat) = (Server::start(1), folder(), folder(), env!("CARGO_BIN_EXE_leat"));
+    let output = report(out.path(), [server.url(), server.url()], "20ms", &["256 under way, 3 replicas", "gets"])
+        .args(["--rounds", "1", "--binary", leat, "--peer", leat])
+        .env("TMPDIR", stores.path())
+        .output();
+    assert_ends(&output.expect("leat-bench should start"), 0, "");
+
+    let rows = rows(out.path());
+    assert!(rows.len() == 2 && rows.iter().all(is_done), "{rows:#?}");
+    assert_eq!(rows[1]["runs_b"][0]["verified"]["received"], 40, "{rows:#?}");
+    assert!(read(out.path(), "throughput.svg").contains("256 under way, 3 replicas"));
+    let page = read(out.path(), "report.md");
+    assert!(page.contains("| everyday gets, 500/s | ") && !page.contains(leat), "{page}");
+    assert_eq!(stores.path().read_dir().expect("the folder stays").count(), 0);
 }
 
 #[test]

@@ -269,6 +269,9 @@ pub(crate) enum Mode {
     /// of up to 2 GiB. It takes about ten minutes, in proportion to --duration and --rounds. With --pid and
     /// --compare-pid the report has the servers' CPU time per message.
     ///
+    /// With --binary and --peer it also starts three servers of each kind, for publishes with three replicas and for the
+    /// workloads of `everyday`. That takes another quarter of an hour.
+    ///
     /// A row that fails is shown with its reason and the others are still measured. Ctrl-C and --max-time, which counts
     /// for the whole report, leave the rows so far. In these cases the exit code is 1.
     Report(ReportOptions),

@@ -48,11 +48,11 @@ impl Rounds {
         stage: &str,
     ) -> Outcome<Rounds> {
         let mut all = Rounds::default();
-        all.alternate(a, b, rounds, progress, stage, |target| job.run(target, progress))?;
+        all.alternate(a, b, rounds, progress, stage, |_, target| job.run(target, progress))?;
         Ok(all)
     }
 
-    /// Adds `rounds` runs against each server, in turn. The runs before a failure are kept.
+    /// Adds `rounds` runs against each server, in turn; `run` is told which, from 0. The runs before a failure are kept.
     pub(crate) fn alternate(
         &mut self,
         a: &Target,
@@ -60,17 +60,17 @@ impl Rounds {
         rounds: usize,
         progress: &Progress,
         stage: &str,
-        run: impl Fn(&Target) -> Outcome<Run>,
+        run: impl Fn(usize, &Target) -> Outcome<Run>,
     ) -> Outcome<()> {
         for round in 0..rounds.max(1) {
-            for (name, target, runs) in [("A", Some(a), &mut self.a), ("B", b, &mut self.b)] {
+            for (side, name, target, runs) in [(0, "A", Some(a), &mut self.a), (1, "B", b, &mut self.b)] {
                 let Some(target) = target else { continue };
                 if b.is_some() || rounds > 1 {
                     progress.stage(&format!("{stage}{}/{rounds} {name}", round + 1));
                 } else {
                     progress.stage(stage.trim_end());
                 }
-                runs.push(run(target)?);
+                runs.push(run(side, target)?);
             }
         }
         Ok(())

@@ -51,11 +51,12 @@ pub(crate) fn run(cli: &Cli) -> Outcome<Verdict> {
     }
     let mut options = cli.options.clone();
     let servers = Servers::find(&mut options)?;
+    let cpus = sys::allowed_cpus();
     pin(&options)?;
     let rounds = options.rounds.unwrap_or(if servers.b.is_some() { ROUNDS_COMPARED } else { 1 });
     if let Some(Mode::Report(args)) = &cli.mode {
         let b = servers.b.as_ref().ok_or_else(|| Failure::new("a report is of two servers: add --compare URL"))?;
-        return crate::report::run(&options, args, [&servers.a, b], rounds);
+        return crate::report::run(&options, args, [&servers.a, b], rounds, &cpus);
     }
     let jobs = jobs(cli.mode.as_ref(), &options)?;
     let several = !matches!(&cli.mode, Some(mode) if mode.name() != "suite");

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 use crate::failure::Outcome;
-use crate::process::Installation;
+use crate::process::{Installation, name_of};
 use crate::tls::TlsFiles;
 
 /// The options of `everyday`. Of the common ones it takes `--duration`, `--warmup`, `--rounds`, `--max-time`, `--json`
@@ -52,14 +52,18 @@ impl Everyday {
         all.filter(|workload| self.workloads.is_empty() || self.workloads.contains(workload))
     }
 
-    /// The binary, and its peer if it has one.
-    pub(crate) fn binaries(&self) -> Vec<&PathBuf> {
-        [&self.binary].into_iter().chain(&self.peer).collect()
+    /// The program and version of the binary, and of its peer if it has one.
+    pub(crate) fn names(&self) -> Outcome<Vec<String>> {
+        self.binaries().into_iter().map(|binary| name_of(binary)).collect()
     }
 
     /// A new folder for the binary (side 0) or its peer.
     pub(crate) fn installation(&self, side: usize) -> Outcome<Installation> {
         Installation::new(self.binaries()[side], self.binary_args.as_deref().filter(|_| side == 0), "cluster")
+    }
+
+    fn binaries(&self) -> Vec<&PathBuf> {
+        [&self.binary].into_iter().chain(&self.peer).collect()
     }
 }
 

@@ -17,7 +17,6 @@ use crate::connection::unless_interrupted;
 use crate::failure::{Failure, Outcome};
 use crate::load::plan::Verdict;
 use crate::modes::Job;
-use crate::process::name_of;
 use crate::results::figures::{FigureList, Run};
 use crate::results::stats::{Better, Spread, latency_figures};
 use crate::results::table::{Row, Table};
@@ -50,7 +49,7 @@ pub(crate) fn run(options: &Options, everyday: &Everyday) -> Outcome<()> {
     }
     options.check()?;
     everyday.tls.load()?;
-    let names = everyday.binaries().into_iter().map(|binary| name_of(binary)).collect::<Outcome<Vec<_>>>()?;
+    let names = everyday.names()?;
     let mut table = Table::new(names.clone());
     let outcome = everyday.workloads().try_for_each(|workload| {
         let job = job(options, everyday, workload, options.duration.unwrap_or(WINDOW));

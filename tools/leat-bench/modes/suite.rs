@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::args::{Mode, Options};
+use crate::cluster::SERVERS;
 use crate::js::args::{Destinations, Storage, StreamOptions, Work};
 use crate::modes::{Job, describe};
 
@@ -12,6 +13,9 @@ const ROW_TIME: Duration = Duration::from_secs(2);
 
 /// Messages per second of the open loops that a report adds to those of the table.
 const FURTHER_RATES: [u64; 4] = [10_000, 500_000, 1_000_000, 2_000_000];
+
+/// Subjects of the rows in which each message has another one than the message before.
+const CHANGING_SUBJECTS: usize = 1000;
 
 /// Most that a stream of a report holds in files.
 const FILE_BYTES_MAX: u64 = 2 << 30;
@@ -35,6 +39,12 @@ fn job(options: &Options, size: usize, rate: Option<u64>, mode: Mode) -> Job {
     options.count = None;
     options.duration = Some(options.duration.unwrap_or(ROW_TIME));
     Job { label: describe(&mode, &options), mode, options }
+}
+
+fn with_changing_subjects(mut job: Job) -> Job {
+    job.options.subjects = CHANGING_SUBJECTS;
+    job.label += &format!(", {CHANGING_SUBJECTS} subjects");
+    job
 }
 
 fn request(parallel: usize) -> Mode {
@@ -70,9 +80,14 @@ pub(crate) fn full(options: &Options, only: Option<&str>) -> Vec<Job> {
     jobs
 }
 
-/// The core rows of a report: the whole table, with enough open loops for a curve of latency against load.
+/// The core rows of a report: the whole table, changing subjects, and enough open loops for a curve of latency against
+/// load.
 pub(crate) fn core(options: &Options) -> Vec<Job> {
     let mut jobs = full(options, None);
+    let last_pair =
+        jobs.iter().rposition(|job| matches!(job.mode, Mode::Pubsub { pairs: 1 }) && job.options.rate.is_none());
+    let changing = with_changing_subjects(job(options, 128, None, Mode::Pubsub { pairs: 1 }));
+    jobs.insert(last_pair.expect("the table has rows of one pair") + 1, changing);
     jobs.extend(FURTHER_RATES.map(|rate| job(options, 128, Some(rate), Mode::Pubsub { pairs: 1 })));
     jobs.sort_by_key(|job| job.options.rate);
     jobs
@@ -85,12 +100,27 @@ pub(crate) fn jetstream(options: &Options) -> Vec<Job> {
     vec![
         stream_job(options, 128, Some(4096), Storage::File, publish(false)),
         stream_job(options, 128, Some(256), Storage::File, publish(true)),
+        with_changing_subjects(stream_job(options, 128, Some(256), Storage::File, publish(true))),
         stream_job(options, 128, Some(256), Storage::Memory, publish(false)),
         large(128 << 10),
         large(1 << 20),
         stream_job(options, 128, None, Storage::File, Work::Fetch { clients: 1, messages: 500 }),
         stream_job(options, 128, None, Storage::File, Work::Read),
     ]
+}
+
+/// The rows of a report with a replica on each server of a [`crate::cluster::Cluster`]. Their client, of its first
+/// server, is at a follower, as two of three clients are.
+pub(crate) fn replicated(options: &Options) -> Vec<Job> {
+    let replicated = |window| {
+        let work = Work::Pub { clients: 1, sync: false, ids: false, to: Destinations::default() };
+        let single = stream_job(options, 128, Some(window), Storage::File, work.clone());
+        let stream = StreamOptions { storage: Storage::File, replicas: SERVERS as u8, leader: Some("1".to_owned()) };
+        // All replicas are on one disk.
+        let count_max = single.options.count_max.map(|count| count / SERVERS as u64);
+        Job::from_command_line(&Mode::Js { stream, work }, &Options { count_max, pin: None, ..single.options })
+    };
+    [4096, 256].map(replicated).into()
 }
 
 fn stream_job(options: &Options, size: usize, window: Option<usize>, storage: Storage, work: Work) -> Job {
@@ -140,7 +170,7 @@ mod tests {
     #[test]
     fn streams_of_a_report_are_bounded_however_long_it_runs() {
         let options = Cli::parse_from(["leat-bench", "-d", "1h", "--window", "1G"]).options;
-        for Job { label, options, .. } in jetstream(&options) {
+        for Job { label, options, .. } in jetstream(&options).into_iter().chain(replicated(&options)) {
             let count = options.count.or(options.count_max).expect("a bound");
             assert!(count * options.size as u64 <= 2 << 30, "{label}");
             assert!(options.window.unwrap_or(0) * options.size <= 16 << 20, "{label}");

@@ -6,6 +6,8 @@ use clap::{Args, Parser};
 
 use super::text::plain;
 use crate::args::{Cli, Options};
+use crate::everyday::args::Everyday;
+use crate::tls::TlsFiles;
 
 /// What a report covers, and where it goes.
 #[derive(Args, Clone, Debug)]
@@ -22,9 +24,27 @@ pub(crate) struct ReportOptions {
     /// The same for the second server
     #[arg(long, value_name = "TEXT")]
     pub(crate) compare_label: Option<String>,
+    /// The executable of the first server, for the rows with three replicas and those of `everyday`. Only the latter
+    /// use TLS
+    #[arg(long, value_name = "FILE", requires = "peer")]
+    binary: Option<PathBuf>,
+    /// Further arguments for the binary, separated by blanks
+    #[arg(long, value_name = "ARGS", allow_hyphen_values = true, requires = "binary")]
+    binary_args: Option<String>,
+    /// The executable of the second server
+    #[arg(long, value_name = "FILE", requires = "binary")]
+    peer: Option<PathBuf>,
+    #[command(flatten)]
+    tls: TlsFiles,
 }
 
 impl ReportOptions {
+    /// What the clusters of the report are started from, if it has any.
+    pub(super) fn clusters(&self) -> Option<Everyday> {
+        let Self { binary, binary_args, peer, tls, .. } = self.clone();
+        Some(Everyday { workloads: Vec::new(), binary: binary?, binary_args, peer, tls })
+    }
+
     /// The arguments that repeat the measurement. They are made of the parsed values, because what was typed may hold
     /// paths and credentials in any spelling.
     pub(crate) fn command(&self, options: &Options, rounds: usize) -> Vec<String> {
@@ -33,7 +53,14 @@ impl ReportOptions {
         let changed = settings(options).into_iter().filter(|setting| !defaults.contains(setting));
         let only = self.only.iter().map(|text| ("--only", Some(text.clone())));
         let labels = [("--label", self.label.clone()), ("--compare-label", self.compare_label.clone())];
-        for (flag, value) in changed.chain([("--rounds", Some(rounds.to_string()))]).chain(only).chain(labels) {
+        let clusters = [
+            ("--binary", hidden(self.binary.is_some(), "FILE")),
+            ("--binary-args", hidden(self.binary_args.is_some(), "ARGS")),
+            ("--peer", hidden(self.peer.is_some(), "FILE")),
+        ];
+        let tls = ["--tlscert", "--tlskey", "--tlscacert"].map(|flag| (flag, hidden(self.tls.are_given(), "FILE")));
+        let rounds = [("--rounds", Some(rounds.to_string()))];
+        for (flag, value) in changed.chain(rounds).chain(only).chain(labels).chain(clusters).chain(tls) {
             words.extend(value.into_iter().flat_map(|value| [flag.to_owned(), plain(&value)]));
         }
         let switches = [("--embedded", options.embedded), ("--spin", options.spin)];
@@ -45,7 +72,6 @@ impl ReportOptions {
 /// The common options that bear on a report, with values that may be published.
 fn settings(options: &Options) -> Vec<(&'static str, Option<String>)> {
     let seconds = |time: std::time::Duration| format!("{}s", time.as_secs_f64());
-    let hidden = |is_given: bool, word: &str| is_given.then(|| word.to_owned());
     vec![
         ("--url", Some(options.url.to_string())),
         ("--sub-url", options.sub_url.as_ref().map(ToString::to_string)),
@@ -66,4 +92,8 @@ fn settings(options: &Options) -> Vec<(&'static str, Option<String>)> {
         ("--warmup", Some(seconds(options.warmup))),
         ("--duration", options.duration.map(seconds)),
     ]
+}
+
+fn hidden(is_given: bool, word: &str) -> Option<String> {
+    is_given.then(|| word.to_owned())
 }

@@ -2,17 +2,24 @@
 
 use std::time::Instant;
 
-use super::row::{KERNEL_PERCENT, Row, State};
+use serde_json::json;
+
+use super::row::{KERNEL_PERCENT, Kind, Row, State};
 use super::server::{Server, delete_stream};
 use super::text::{plain, shortened, without_paths};
+use crate::args::Mode;
+use crate::cluster::Cluster;
+use crate::connection::unless_interrupted;
+use crate::everyday::args::Everyday;
 use crate::failure::{Failure, Outcome};
 use crate::load::drive::Target;
 use crate::modes::Job;
+use crate::modes::js::STREAM;
 use crate::procfs::{ProcessProbe, Ticks};
 use crate::results::figures::Run;
 use crate::results::progress::Progress;
 use crate::results::stats::{Better, Figure};
-use crate::sys;
+use crate::{everyday, sys};
 
 /// Most characters of the reason for a failure, which may quote a server.
 const REASON_CHARS: usize = 300;
@@ -23,6 +30,10 @@ const TICKS_MIN: u64 = 10;
 /// What all rows are measured with.
 pub(super) struct Bench<'a> {
     pub(super) targets: [&'a Target; 2],
+    /// What clusters are started from.
+    pub(super) clusters: Option<Everyday>,
+    /// The CPUs that this program could use before `--pin`.
+    pub(super) cpus: &'a [usize],
     pub(super) rounds: usize,
     /// The end of `--max-time`.
     pub(super) deadline: Option<Instant>,
@@ -33,7 +44,8 @@ impl Bench<'_> {
     /// Does the rounds of a row and sets its state. Fails if the report is to end.
     pub(super) fn measure(&self, row: &mut Row, servers: &[Server; 2], stage: &str) -> Outcome<()> {
         let [a, b] = self.targets;
-        let run = |target: &Target| self.run(&row.job, target);
+        let kind = row.kind();
+        let run = |side, target: &Target| self.run(&row.job, kind, side, target);
         let outcome = row.rounds.alternate(a, Some(b), self.rounds, &self.progress, stage, run);
         self.progress.clear();
         row.state = match outcome {
@@ -41,7 +53,7 @@ impl Bench<'_> {
             Err(failure) => {
                 let side = usize::from(row.rounds.a.len() > row.rounds.b.len());
                 let going_on = self.check_time();
-                if row.is_jetstream() {
+                if kind == Kind::JetStream {
                     delete_stream(&self.targets[side].url);
                 }
                 going_on?;
@@ -51,10 +63,27 @@ impl Bench<'_> {
         Ok(())
     }
 
-    fn run(&self, job: &Job, target: &Target) -> Outcome<Run> {
+    fn run(&self, job: &Job, kind: Kind, side: usize, target: &Target) -> Outcome<Run> {
         self.check_time()?;
         let mut job = job.clone();
         job.options.max_time = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let (Kind::Replicated | Kind::Everyday, Some(clusters)) = (kind, &self.clusters) else {
+            return self.run_on(&job, target);
+        };
+        // Servers inherit the CPUs of this thread. These rows are the last ones, so no other needs `--pin` again.
+        sys::pin(self.cpus).map_err(Failure::during("cannot undo --pin"))?;
+        if let Mode::Everyday(one) = &job.mode {
+            self.progress.show(&job.label, 0, 0, 1);
+            return everyday::measure(&job, clusters, one.workloads[0], side);
+        }
+        Cluster::run(clusters.installation(side)?, None, |runtime, cluster| {
+            // The job asks only once for its stream, which replaces this one.
+            runtime.block_on(unless_interrupted(cluster.create_stream(json!({"name": STREAM}))))?;
+            self.run_on(&job, &Target { url: cluster.url(0).clone(), sub_url: None, probe: Some(cluster.probe()?) })
+        })
+    }
+
+    fn run_on(&self, job: &Job, target: &Target) -> Outcome<Run> {
         let ticks = || target.probe.as_ref().and_then(ProcessProbe::ticks);
         let before = ticks();
         let mut run = job.run(target, &self.progress)?;

@@ -22,9 +22,10 @@ use serde_json::{Value, json};
 
 use self::args::ReportOptions;
 use self::measure::Bench;
-use self::row::{Row, State};
+use self::row::{Kind, Row, State};
 use self::server::Server;
 use crate::args::Options;
+use crate::everyday;
 use crate::failure::{Failure, Outcome};
 use crate::load::drive::Target;
 use crate::modes::suite;
@@ -34,6 +35,9 @@ use crate::results::report::{document, unrest};
 
 /// Length of a row's window unless told otherwise; with it the whole set takes about ten minutes.
 const ROW_TIME: Duration = Duration::from_millis(1500);
+
+/// How many times as long the window of an everyday row is: it has only tens or hundreds of operations a second.
+const EVERYDAY_WINDOWS: u32 = 4;
 
 /// The file of the page. It is not `README.md`, which the folder may have for another purpose.
 const PAGE: &str = "report.md";
@@ -45,9 +49,14 @@ const DOCUMENT: &str = "report.json";
 const DURABILITY: &str = "Durability is as configured. By default Leat flushes a publish to disk before it \
                           acknowledges, and nats-server does not.";
 
+/// What a reader must know of the rows with servers of their own.
+const CLUSTERS: &str = "Three servers of a kind and the load share all CPUs and one disk.";
+
 /// All that the files of a report are made of.
 struct Report {
     servers: [Server; 2],
+    /// The programs and versions that clusters are started from; empty without `--binary`.
+    executables: Vec<String>,
     rows: Vec<Row>,
     options: Options,
     rounds: usize,
@@ -59,19 +68,31 @@ struct Report {
     cut_short: Option<Failure>,
 }
 
-/// Measures the rows and writes the report.
-pub(crate) fn run(options: &Options, args: &ReportOptions, targets: [&Target; 2], rounds: usize) -> Outcome<Verdict> {
+/// Measures the rows and writes the report. `cpus` are those for its clusters.
+pub(crate) fn run(
+    options: &Options,
+    args: &ReportOptions,
+    targets: [&Target; 2],
+    rounds: usize,
+    cpus: &[usize],
+) -> Outcome<Verdict> {
     if options.hgrm.is_some() {
         return Err(Failure::new("--hgrm does not work with report: try suite"));
     }
     let deadline = options.max_time.map(|time| Instant::now() + time);
     let servers = Server::both(targets, [args.label.as_deref(), args.compare_label.as_deref()])?;
     let mut report = Report::plan(options, args, servers, rounds.max(1))?;
+    let clusters = args.clusters();
+    if let Some(clusters) = &clusters {
+        clusters.tls.load()?;
+        report.executables = clusters.names()?.iter().map(|name| text::plain(name)).collect();
+    }
     let folder = &args.folder;
     fs::create_dir_all(folder).map_err(Failure::during(format_args!("cannot make {}", folder.display())))?;
     report.write(folder)?;
 
-    let bench = Bench { targets, rounds: report.rounds, deadline, progress: Progress::new(options.quiet) };
+    let bench =
+        Bench { targets, clusters, cpus, rounds: report.rounds, deadline, progress: Progress::new(options.quiet) };
     for at in 0..report.rows.len() {
         let stage = format!("{}/{} ", at + 1, report.rows.len());
         let row = &mut report.rows[at];
@@ -105,10 +126,17 @@ impl Report {
         if has_jetstream {
             jobs.extend(suite::jetstream(&options));
         }
+        let clusters = args.clusters();
+        if let Some(clusters) = &clusters {
+            jobs.extend(suite::replicated(&options));
+            let window = options.window_time() * EVERYDAY_WINDOWS;
+            jobs.extend(clusters.workloads().map(|workload| everyday::job(&options, clusters, workload, window)));
+        }
         jobs.retain(|job| args.only.is_empty() || args.only.iter().any(|text| job.label.contains(text)));
         if jobs.is_empty() {
             let hint = if has_jetstream { "" } else { "; those of JetStream need it on both servers" };
-            return Err(Failure::new(format!("no row of the report has a name like that{hint}")));
+            let more = if clusters.is_some() { "" } else { "; those with three servers need --binary and --peer" };
+            return Err(Failure::new(format!("no row of the report has a name like that{hint}{more}")));
         }
         jobs.iter().try_for_each(|job| job.options.check())?;
         Ok(Report {
@@ -116,15 +144,25 @@ impl Report {
             command: args.command(&options, rounds),
             head: document(Value::Null, servers[0].cpu_source),
             servers,
+            executables: Vec::new(),
             options,
             rounds,
             cut_short: None,
         })
     }
 
+    /// The rows that count messages, which are all but the everyday ones.
+    fn loads(&self) -> Vec<&Row> {
+        self.rows.iter().filter(|row| row.kind() != Kind::Everyday).collect()
+    }
+
+    fn rows_of(&self, kind: Kind) -> Vec<&Row> {
+        self.rows.iter().filter(|row| row.kind() == kind).collect()
+    }
+
     /// The rows that go as fast as they can.
     fn closed_loops(&self) -> Vec<&Row> {
-        self.rows.iter().filter(|row| row.offered().is_none()).collect()
+        self.loads().into_iter().filter(|row| row.offered().is_none()).collect()
     }
 
     /// The rows on a schedule, by rising load.
@@ -133,7 +171,8 @@ impl Report {
     }
 
     fn has_cpu_times(&self) -> bool {
-        self.servers.iter().any(|server| server.cpu_source.is_some())
+        let has_pids = self.servers.iter().any(|server| server.cpu_source.is_some());
+        self.loads().iter().any(|row| has_pids || row.kind() == Kind::Replicated)
     }
 
     /// The machine of the load generator, in a few words.
@@ -161,6 +200,7 @@ impl Report {
         let mut document = self.head.clone();
         document["command"] = json!(self.command);
         document["servers"] = json!(self.servers);
+        document["executables"] = json!(self.executables);
         document["cut_short"] = json!(self.cut_short.as_ref().map(Failure::to_string));
         document["results"] = self.rows.iter().map(Row::as_json).collect();
         document

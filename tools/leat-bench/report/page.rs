@@ -1,8 +1,9 @@
 //! The Markdown page of a report.
 
-use super::row::{KERNEL_PERCENT, KERNEL_PERCENT_DOMINANT, LATENCIES, LOAD_PERCENT_SATURATED, Pair, Row, State};
+use super::row::{KERNEL_PERCENT, KERNEL_PERCENT_DOMINANT, Kind, LATENCIES, LOAD_PERCENT_SATURATED, Pair, Row, State};
 use super::text::{self, markdown};
-use super::{DOCUMENT, DURABILITY, Report, charts};
+use super::{CLUSTERS, DOCUMENT, DURABILITY, Report, charts};
+use crate::everyday::{CPU, WRITTEN};
 use crate::results::figures::{SCHEDULE_MISSED, percentile_is_supported};
 use crate::results::stats::Spread;
 
@@ -20,7 +21,7 @@ pub(super) fn render(report: &Report) -> String {
             report.statistic("parentheses")
         ),
     ];
-    for section in [warnings, throughput, cpu, latency, setup, method] {
+    for section in [warnings, throughput, cpu, latency, everyday, setup, method] {
         blocks.extend(section(report));
     }
     blocks.join("\n\n") + "\n"
@@ -43,6 +44,9 @@ fn warnings(report: &Report) -> Vec<String> {
     let without: Vec<_> = without.map(|server| markdown(&server.label)).collect();
     if !without.is_empty() {
         lines.push(format!("The JetStream rows were left out: there is no JetStream on {}.", without.join(" or ")));
+    }
+    if report.executables.is_empty() {
+        lines.push("The rows with three servers were left out: they need `--binary` and `--peer`.".to_owned());
     }
     lines.extend(report.unrest());
     list(&lines).into_iter().collect()
@@ -76,18 +80,19 @@ fn throughput(report: &Report) -> Vec<String> {
 }
 
 fn cpu(report: &Report) -> Vec<String> {
-    let heading = "## CPU time per message".to_owned();
+    let (heading, rows) = ("## CPU time per message".to_owned(), report.loads());
+    if rows.is_empty() {
+        return Vec::new();
+    }
     if !report.has_cpu_times() {
         return vec![heading, "Not measured: it needs `--pid` and `--compare-pid`.".to_owned()];
     }
     let cells = |row: &Row| {
         let (cpu, bound) = (row.cpu(), row.kernel_bound());
         let [a, b] = [0, 1].map(|side| spread(cpu.sides[side], text::time) + mark(bound[side], " ‡"));
-        let ratio = cpu.ratio.map(|ratio| format!("{}×{}", text::figure(ratio.median), range(ratio, text::figure)));
         let [busy, kernel] = ["server_cpu_percent", KERNEL_PERCENT].map(|key| percents(&row.figure(key)));
-        vec![a, b, ratio.unwrap_or_else(|| NOTHING.to_owned()), busy, kernel]
+        vec![a, b, ratio(&cpu), busy, kernel]
     };
-    let rows: Vec<&Row> = report.rows.iter().collect();
     vec![
         heading,
         format!("![CPU time per message of both servers, for each row]({})", charts::CPU),
@@ -112,12 +117,8 @@ fn latency(report: &Report) -> Vec<String> {
     for (side, name) in ["A", "B"].into_iter().enumerate() {
         let cells = |row: &Row| {
             let runs = row.sides()[side];
-            let samples = runs.iter().filter_map(|run| run.latency.as_ref()).map(|latency| latency.len()).min();
             let mut cells = vec![spread(row.rate().sides[side], text::rate)];
-            cells.extend(LATENCIES.map(|(_, key)| {
-                let is_thin = !percentile_is_supported(samples.unwrap_or(0), key);
-                spread(row.figure(key).sides[side], text::time) + mark(is_thin, ", few samples")
-            }));
+            cells.extend(LATENCIES.map(|(_, key)| percentile(row, side, key)));
             let verdict = if row.is_on_schedule(side) { "kept" } else { "**not kept**" };
             cells.push(format!("{verdict} ({} of {})", row.rounds_on_schedule(side), runs.len()));
             cells
@@ -134,11 +135,46 @@ fn latency(report: &Report) -> Vec<String> {
     blocks
 }
 
+fn everyday(report: &Report) -> Vec<String> {
+    let rows = report.rows_of(Kind::Everyday);
+    let Some(first) = rows.first() else { return Vec::new() };
+    let costs = |row: &Row| {
+        let kib: fn(f64) -> String = |kib| format!("{} KiB", text::figure(kib));
+        let cells = |(pair, show): (Pair, fn(f64) -> String)| {
+            [spread(pair.sides[0], show), spread(pair.sides[1], show), ratio(&pair)]
+        };
+        [(row.figure(CPU), text::time as _), (row.figure(WRITTEN), kib)].map(cells).concat()
+    };
+    let latencies = |row: &Row| {
+        let cells =
+            |&(_, key): &(&str, &str)| [percentile(row, 0, key), percentile(row, 1, key), ratio(&row.figure(key))];
+        LATENCIES[..2].iter().flat_map(cells).collect()
+    };
+    vec![
+        "## Everyday workloads".to_owned(),
+        format!(
+            "Ordinary applications on three servers, on a schedule of {} s far below what these can take. CPU time and \
+             bytes written are those of all three, per operation. Latency is from the time an operation was due to \
+             its delivery or answer. Less is better.",
+            first.job.options.window_time().as_secs_f64()
+        ),
+        table(&["CPU: A", "B", "A/B", "Written: A", "B", "A/B"], &rows, costs),
+        table(&["p50: A", "B", "A/B", "p99: A", "B", "A/B"], &rows, latencies),
+    ]
+}
+
 fn setup(report: &Report) -> Vec<String> {
     let mut lines = Vec::new();
     for (side, server) in ["A", "B"].into_iter().zip(&report.servers) {
         let name = server.name.as_ref().map(|name| format!(", named {}", markdown(name))).unwrap_or_default();
         lines.push(format!("{side}: {}{name}, at {}", markdown(&server.product), markdown(&server.url)));
+    }
+    if let [a, b] = &report.executables[..] {
+        lines.push(format!(
+            "Started three times for each run that needs it: {} as A, {} as B",
+            markdown(a),
+            markdown(b)
+        ));
     }
     lines.push(format!("Machine of the load generator: {}", markdown(&report.machine())));
     let begin = report.head["unix_time_s"].as_i64().and_then(|second| jiff::Timestamp::from_second(second).ok());
@@ -166,12 +202,23 @@ fn method(report: &Report) -> Vec<String> {
          the whole run, with its setup."
             .to_owned(),
     ];
-    if report.rows.iter().any(Row::is_jetstream) {
+    if !report.rows_of(Kind::JetStream).is_empty() {
         lines.push(
             "JetStream runs have a new stream of one replica. Publishing ends early when it holds 2 GiB, or 512 MiB \
              in memory. Fetching and reading are timed over a stream that was filled before."
                 .to_owned(),
         );
+    }
+    if !report.rows_of(Kind::Replicated).is_empty() {
+        lines.push(
+            "With three replicas the client is at a follower. Publishing ends early when they hold 2 GiB together."
+                .to_owned(),
+        );
+    }
+    if report.rows.iter().any(|row| matches!(row.kind(), Kind::Replicated | Kind::Everyday)) {
+        lines.push(format!("{CLUSTERS} They are new in each run, and CPU time is that of all three."));
+    }
+    if report.rows.iter().any(Row::is_jetstream) {
         lines.push(format!("{DURABILITY} It does with `sync_interval: always`."));
     }
     let mut blocks = vec!["## Method".to_owned()];
@@ -214,6 +261,18 @@ fn list(lines: &[String]) -> Option<String> {
 
 fn spread(spread: Option<Spread>, show: fn(f64) -> String) -> String {
     spread.map_or_else(|| NOTHING.to_owned(), |spread| show(spread.median) + &range(spread, show))
+}
+
+fn ratio(pair: &Pair) -> String {
+    let show = |ratio: Spread| format!("{}×{}", text::figure(ratio.median), range(ratio, text::figure));
+    pair.ratio.map_or_else(|| NOTHING.to_owned(), show)
+}
+
+/// A latency of one server, marked if a round has too few samples for it.
+fn percentile(row: &Row, side: usize, key: &str) -> String {
+    let samples = row.sides()[side].iter().filter_map(|run| run.latency.as_ref()).map(|latency| latency.len()).min();
+    let is_thin = !percentile_is_supported(samples.unwrap_or(0), key);
+    spread(row.figure(key).sides[side], text::time) + mark(is_thin, ", few samples")
 }
 
 /// The least and the most, unless they look the same.

@@ -42,6 +42,18 @@ pub(super) enum State {
     Failed(String),
 }
 
+/// What a row is about, in the order of a report.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Core,
+    /// A stream on the running servers.
+    JetStream,
+    /// A stream on three servers that are started for each run.
+    Replicated,
+    /// An application on such servers.
+    Everyday,
+}
+
 /// One figure of both servers.
 pub(super) struct Pair {
     /// Over the runs against each.
@@ -55,8 +67,17 @@ impl Row {
         Row { job, rounds: Rounds::default(), state: State::Unfinished }
     }
 
+    pub(super) fn kind(&self) -> Kind {
+        match &self.job.mode {
+            Mode::Js { stream, .. } if stream.replicas > 1 => Kind::Replicated,
+            Mode::Js { .. } => Kind::JetStream,
+            Mode::Everyday(_) => Kind::Everyday,
+            _ => Kind::Core,
+        }
+    }
+
     pub(super) fn is_jetstream(&self) -> bool {
-        matches!(self.job.mode, Mode::Js { .. })
+        self.kind() != Kind::Core
     }
 
     /// Messages per second of an open loop.

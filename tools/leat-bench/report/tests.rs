@@ -153,3 +153,23 @@ fn the_quoted_command_repeats_the_measurement_without_secrets_and_paths() {
          --duration 1.5s --rounds 3 --only 1:1 --spin"
     );
 }
+
+#[test]
+fn the_chart_has_changing_subjects_and_three_replicas_and_the_page_the_everyday_table() {
+    let rows = ["--only", "subjects", "--only", "replicas", "--only", "everyday jobs"];
+    let mut report = planned(&[&rows[..], &["--binary", "/opt/a", "--peer", "/opt/b"]].concat());
+    let runs = |factor: f64| {
+        let figures = [("rate_per_s", 100.0), (everyday::CPU, 200.0), (everyday::WRITTEN, 4.0)];
+        vec![run(&figures.map(|(key, value)| (key, factor * value)))]
+    };
+    (0..5).for_each(|at| finish(&mut report, at, runs(2.0), runs(1.0)));
+    let chart = chart(&report, charts::THROUGHPUT);
+    for label in ["1:1 128 B, 1000 subjects", "with ids, 1000 subjects", "4096 under way, 3 replicas", CLUSTERS] {
+        assert_has(&chart, label);
+    }
+    // One is in the legend.
+    assert_eq!(bars(&chart, "a").len(), 1 + 4);
+    let page = page::render(&report);
+    assert_has(&page, "| everyday jobs, 200/s | 400 µs | 200 µs | 2.00× | 8.00 KiB | 4.00 KiB | 2.00× |");
+    assert_has(&page, "--binary FILE --peer FILE");
+}

@@ -2,12 +2,12 @@
 
 use super::axis::Axis;
 use super::canvas::{Canvas, LEGEND_Y, MARGIN, SIDES, WIDTH};
-use crate::report::row::{KERNEL_PERCENT_DOMINANT, Pair, Row};
+use crate::report::row::{KERNEL_PERCENT_DOMINANT, Kind, Pair, Row};
 use crate::report::text::{self, shortened};
-use crate::report::{DURABILITY, Report};
+use crate::report::{CLUSTERS, DURABILITY, Report};
 
 /// The left and right ends of the plot, between the names and the figures.
-const PLOT: [f64; 2] = [290.0, 600.0];
+const PLOT: [f64; 2] = [378.0, 610.0];
 
 /// The right ends of the columns with the ratio and the figures of both servers.
 const COLUMNS: [f64; 3] = [672.0, 776.0, WIDTH - MARGIN - 6.0];
@@ -62,6 +62,7 @@ pub(super) fn throughput(report: &Report) -> String {
     if rows.iter().any(|row| row.is_jetstream()) {
         notes.push(DURABILITY.to_owned());
     }
+    notes.extend(cluster_note(report));
     canvas.finish(bottom, notes, report)
 }
 
@@ -71,7 +72,7 @@ pub(super) fn cpu(report: &Report) -> String {
     let mut canvas = Canvas::new("The server's CPU time per message", &subtitle);
     canvas.legend_of_servers(report);
 
-    let rows: Vec<&Row> = report.rows.iter().collect();
+    let rows = report.loads();
     let times = rows.iter().flat_map(|row| row.cpu().sides).flatten().flat_map(|time| [time.min, time.max]);
     let axis = Axis::around(times, 10.0, PLOT);
     let (lines, bottom) = frame(&mut canvas, report, &rows, &axis, |value| text::round(&text::time(value)));
@@ -92,7 +93,12 @@ pub(super) fn cpu(report: &Report) -> String {
     if rows.iter().any(|row| row.kernel_bound().contains(&true)) {
         notes.push(format!("‡ Over {KERNEL_PERCENT_DOMINANT} % of this time was spent in the kernel."));
     }
+    notes.extend(cluster_note(report).map(|note| format!("{note} The time is that of all three.")));
     canvas.finish(bottom, notes, report)
+}
+
+fn cluster_note(report: &Report) -> Option<String> {
+    (!report.rows_of(Kind::Replicated).is_empty()).then(|| CLUSTERS.to_owned())
 }
 
 /// Draws headings, names, the grid, and why rows have no figures. Returns the rows that have some, each with its
@@ -106,8 +112,13 @@ fn frame<'a>(
 ) -> (Vec<(&'a Row, f64)>, f64) {
     let mut lines = Vec::new();
     let mut y = HEAD_Y;
-    for group in rows.chunk_by(|one, next| one.is_jetstream() == next.is_jetstream()) {
-        canvas.text((MARGIN, y), "bold", if group[0].is_jetstream() { "JetStream" } else { "Core NATS" });
+    for group in rows.chunk_by(|one, next| one.kind() == next.kind()) {
+        let heading = match group[0].kind() {
+            Kind::Core => "Core NATS",
+            Kind::JetStream => "JetStream",
+            Kind::Replicated | Kind::Everyday => "JetStream on three servers",
+        };
+        canvas.text((MARGIN, y), "bold", heading);
         for &value in &axis.ticks {
             canvas.text((axis.at(value), y), "small muted mid", &tick(value));
         }
@@ -122,7 +133,7 @@ fn frame<'a>(
             }
             canvas.text((MARGIN, y), "", row.job.label.trim_start_matches("JetStream "));
             if let Some(gap) = row.gap() {
-                canvas.text((PLOT[0], y), "muted", &shortened(&gap, 90));
+                canvas.text((PLOT[0], y), "muted", &shortened(&gap, 80));
                 continue;
             }
             for x in axis.ticks.iter().map(|&value| axis.at(value)) {
