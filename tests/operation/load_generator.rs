@@ -201,3 +201,48 @@ fn restarts_are_measured_and_repeat_no_job() {
     }
     assert_eq!(folder.path().read_dir().expect("the folder stays").count(), 0);
 }
+
+/// Runs `leat-bench everyday` briefly, and checks that it leaves no store behind.
+fn everyday(args: &[&str]) -> Output {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let output = Command::new(env!("CARGO_BIN_EXE_leat-bench"))
+        .args(["everyday", "--quiet", "--warmup", "0s", "-d", "100ms", "--binary", env!("CARGO_BIN_EXE_leat")])
+        .args(args)
+        .env("TMPDIR", folder.path())
+        .output();
+    assert_eq!(folder.path().read_dir().expect("the folder stays").count(), 0);
+    output.expect("leat-bench should start")
+}
+
+/// The program itself fails if a result is wrong, missing or comes twice.
+#[test]
+fn every_everyday_workload_is_measured() {
+    let output = everyday(&["--json"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).expect("the report is JSON");
+    for figure in ["CPU per operation", "p50", "p99"] {
+        let is_measured = |row: &&Value| row["figure"] == figure && row["values"][0]["value"].as_f64() > Some(0.0);
+        let rows = report["rows"].as_array().expect("a list of rows").iter().filter(is_measured);
+        let workloads = Vec::from_iter(rows.filter_map(|row| row["scenario"].as_str()));
+        assert_eq!(workloads, ["jobs", "services", "devices", "watchers", "gets", "listings"], "{report:#}");
+    }
+}
+
+#[test]
+fn everyday_workloads_are_compared_over_tls_with_servers_that_are_trusted() {
+    let authority = Authority::new();
+    let (cert, key) = (authority.file("server.pem"), authority.file("server-key.pem"));
+    let trusting = |authority: &Authority| {
+        let tls = ["--tlscert", &cert, "--tlskey", &key, "--tlscacert", &authority.file("ca.pem")];
+        everyday(&[&["jobs", "--peer", env!("CARGO_BIN_EXE_leat")], &tls[..]].concat())
+    };
+    let output = trusting(&authority);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let table = String::from_utf8_lossy(&output.stdout);
+    let is_compared = |line: &str| line.starts_with("| **jobs**: 200/s, TLS | CPU per") && line.ends_with(" × |");
+    assert!(table.lines().any(is_compared), "{table}");
+
+    let output = trusting(&Authority::new());
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains("invalid peer certificate"), "{said}");
+}
