@@ -91,7 +91,7 @@ impl Shard {
                 at += burst.commands.len();
                 let publisher =
                     self.count_of_neighbour(slot, account, &provenance, burst.count(), burst.totals.payload_bytes);
-                self.route_burst(io, &BurstSender::server(account, publisher, &provenance), &burst);
+                BurstSender::server(account, publisher, &provenance).route(self, io, &burst);
             }
         }
         at

@@ -58,7 +58,7 @@ pub(crate) fn is_ordinary(message: &Message<'_>, samples: bool) -> bool {
         && (message.header_bytes == 0 || headers::options(message.headers(), samples).is_none())
 }
 
-/// Who a burst is from.
+/// Who a burst is from. It takes the burst through a shard.
 pub(crate) struct BurstSender<'a> {
     account: AccountNo,
     publisher: Publisher,
@@ -104,7 +104,7 @@ impl Shard {
         conn.count_publishes(&mut self.local.counters, burst.count(), burst.totals.payload_bytes, self.local.now);
         let (publisher, rules) = (self.router.publisher(&self.local, slot), rules.map(|rules| (slot, rules)));
         let sender = BurstSender { rules, wants_503, ..BurstSender::server(account, publisher, &Provenance::OWN) };
-        self.route_burst(io, &sender, &burst);
+        sender.route(self, io, &burst);
         burst.commands.len()
     }
 
@@ -121,126 +121,116 @@ impl Shard {
         match target {
             BurstTarget::Subscriptions { wants_503 } => {
                 let sender = BurstSender::server(account, publisher, &Provenance::OWN);
-                self.route_burst(io, &BurstSender { wants_503, is_sibling: true, ..sender }, burst);
+                BurstSender { wants_503, is_sibling: true, ..sender }.route(self, io, burst);
             }
             BurstTarget::Neighbour(to) => self.router.write_burst(&mut self.local, to, account, &publisher, burst),
         }
     }
+}
 
+impl BurstSender<'_> {
     /// Sends messages that have been counted to everybody who wants them.
     #[inline(never)]
-    pub(crate) fn route_burst<I: Io>(&mut self, io: &mut I, sender: &BurstSender<'_>, burst: &Burst<'_>) {
+    pub(crate) fn route<I: Io>(&self, shard: &mut Shard, io: &mut I, burst: &Burst<'_>) {
         // A delivery may end a subscription, and the service may be told something in mid-turn and subscribe.
-        let changes = self.router.accounts[sender.account].changes();
-        let is_unchanged = |shard: &Self| shard.router.accounts[sender.account].changes() == changes;
+        let changes = shard.router.accounts[self.account].changes();
+        let is_unchanged = |shard: &Shard| shard.router.accounts[self.account].changes() == changes;
         let (mut messages, mut parts) = (burst.messages(), Parts::new());
-        while messages.len() > 0 && is_unchanged(self) {
+        while messages.len() > 0 && is_unchanged(shard) {
             parts.clear();
-            self.router.look_ahead(&mut self.local, sender, burst, messages.clone(), &mut parts);
+            shard.router.look_ahead(&mut shard.local, self, burst, messages.clone(), &mut parts);
             if parts.is_empty() {
                 break;
             }
             for (destinations, count) in &parts {
-                if *count >= WHOLE_MESSAGES_MIN && is_unchanged(self) {
+                if *count >= WHOLE_MESSAGES_MIN && is_unchanged(shard) {
                     let (part, behind) = burst.part(&messages, *count);
-                    if self.send_whole(io, sender, &part, destinations) {
+                    if self.send_whole(shard, io, &part, destinations) {
                         messages = behind;
                         continue;
                     }
                 }
                 for message in messages.by_ref().take(*count) {
-                    if is_unchanged(self) {
-                        self.send_single(io, sender, &message, destinations);
+                    if is_unchanged(shard) {
+                        self.send_single(shard, io, &message, destinations);
                     } else {
-                        self.route_single(io, sender, &message);
+                        self.route_single(shard, io, &message);
                     }
                 }
             }
         }
-        messages.for_each(|message| self.route_single(io, sender, &message));
+        messages.for_each(|message| self.route_single(shard, io, &message));
     }
 
     #[inline(never)]
-    fn route_single<I: Io>(&mut self, io: &mut I, sender: &BurstSender<'_>, message: &Message<'_>) {
-        let destinations = match sender.rules {
-            None => Some(self.router.accounts[sender.account].destinations(message.destination())),
-            Some(rules) => self.router.find_way(&mut self.local, rules, sender.account, message.subject),
+    fn route_single<I: Io>(&self, shard: &mut Shard, io: &mut I, message: &Message<'_>) {
+        let destinations = match self.rules {
+            None => Some(shard.router.accounts[self.account].destinations(message.destination())),
+            Some(rules) => shard.router.find_way(&mut shard.local, rules, self.account, message.subject),
         };
         match destinations {
-            Some(destinations) => self.send_single(io, sender, message, &destinations),
-            None => self.flush_if_large(io),
+            Some(destinations) => self.send_single(shard, io, message, &destinations),
+            None => shard.flush_if_large(io),
         }
     }
 
     #[inline(always)]
-    fn send_single<I: Io>(
-        &mut self,
-        io: &mut I,
-        sender: &BurstSender<'_>,
-        message: &Message<'_>,
-        destinations: &Destinations,
-    ) {
-        let BurstSender { account, ref publisher, provenance, .. } = *sender;
+    fn send_single<I: Io>(&self, shard: &mut Shard, io: &mut I, message: &Message<'_>, destinations: &Destinations) {
+        let BurstSender { account, ref publisher, provenance, .. } = *self;
         let transit = Transit { account, publisher, message, provenance };
-        let wants_503 = sender.wants_503 && message.reply_bytes != 0;
-        if !sender.is_sibling {
-            self.publish_to(io, transit, destinations, wants_503);
-        } else if self.local.deliver_to_all(&destinations.plain, message, publisher) == 0 && wants_503 {
-            self.router.refuse(&mut self.local, transit, NoTakersReply::FromOne);
-        } else if !self.local.due.finished.is_empty() {
-            self.router.remove_finished(&mut self.local);
+        let wants_503 = self.wants_503 && message.reply_bytes != 0;
+        if !self.is_sibling {
+            shard.publish_to(io, transit, destinations, wants_503);
+        } else if shard.local.deliver_to_all(&destinations.plain, message, publisher) == 0 && wants_503 {
+            shard.router.refuse(&mut shard.local, transit, NoTakersReply::FromOne);
+        } else if !shard.local.due.finished.is_empty() {
+            shard.router.remove_finished(&mut shard.local);
         }
-        self.flush_if_large(io);
+        shard.flush_if_large(io);
     }
 
     /// `false` if nothing has happened, and the messages have to go one by one.
-    fn send_whole<I: Io>(
-        &mut self,
-        io: &mut I,
-        sender: &BurstSender<'_>,
-        burst: &Burst<'_>,
-        destinations: &Destinations,
-    ) -> bool {
-        let is_sent = if sender.is_sibling {
-            !destinations.plain.is_empty() && self.local.deliver_burst(&destinations.plain, burst, &sender.publisher)
+    fn send_whole<I: Io>(&self, shard: &mut Shard, io: &mut I, burst: &Burst<'_>, destinations: &Destinations) -> bool {
+        let is_sent = if self.is_sibling {
+            !destinations.plain.is_empty() && shard.local.deliver_burst(&destinations.plain, burst, &self.publisher)
         } else {
-            destinations.are_plain() && self.publish_whole(io, sender, burst, destinations)
+            destinations.are_plain() && self.publish_whole(shard, io, burst, destinations)
         };
-        self.flush_if_large(io);
+        shard.flush_if_large(io);
         is_sent
     }
 
     /// The same on the shard of the publisher.
     fn publish_whole<I: Io>(
-        &mut self,
+        &self,
+        shard: &mut Shard,
         io: &mut I,
-        sender: &BurstSender<'_>,
         burst: &Burst<'_>,
         destinations: &Destinations,
     ) -> bool {
-        let BurstSender { account, ref publisher, provenance, .. } = *sender;
+        let BurstSender { account, ref publisher, provenance, .. } = *self;
         let (holders, mask) = (destinations.holders(), destinations.siblings);
         let leaves = holders.iter().any(|holder| provenance.may_reach(holder));
         if leaves && (provenance.from != Side::Own || !burst.messages().all(|it| may_leave(publisher.origin, &it))) {
             return false;
         }
         // A single shard can say that nobody takes a request; several need an inquiry for each.
-        let wants_503 = sender.wants_503 && burst.totals.reply_bytes > 0 && destinations.plain.is_empty() && !leaves;
-        if wants_503 && mask.len() != 1 || !self.local.deliver_burst(&destinations.plain, burst, publisher) {
+        let wants_503 = self.wants_503 && burst.totals.reply_bytes > 0 && destinations.plain.is_empty() && !leaves;
+        if wants_503 && mask.len() != 1 || !shard.local.deliver_burst(&destinations.plain, burst, publisher) {
             return false;
         }
         if leaves {
-            self.router.send_burst(&mut self.local, holders, account, publisher, burst);
+            shard.router.send_burst(&mut shard.local, holders, account, publisher, burst);
         }
-        self.router.feed(&mut self.local, publisher, mask);
+        shard.router.feed(&mut shard.local, publisher, mask);
         let is_shared = mask.len() > 1 && burst.commands.len() >= SHARED_BYTES_MIN;
         let block = is_shared.then(|| Bytes::copy_from_slice(burst.commands));
         for pos in mask.iter() {
             let target = BurstTarget::Subscriptions { wants_503 };
-            self.router.siblings.open(pos).push_burst(account, publisher.origin, target, burst, block.as_ref());
+            shard.router.siblings.open(pos).push_burst(account, publisher.origin, target, burst, block.as_ref());
         }
-        self.commit_large(io, if leaves { self.router.siblings.all() } else { mask });
-        self.router.after_deliveries(&mut self.local);
+        shard.commit_large(io, if leaves { shard.router.siblings.all() } else { mask });
+        shard.router.after_deliveries(&mut shard.local);
         true
     }
 }

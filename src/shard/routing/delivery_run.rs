@@ -11,39 +11,34 @@ use crate::shard::service::{Deliveries, DeliveryRun, Letter};
 use crate::shard::slots::SubSlot;
 use crate::shard::{Local, Shard};
 
-impl Shard {
-    pub(crate) fn post_deliveries<I: Io>(&mut self, io: &mut I, mut deliveries: Deliveries<'_>) {
-        let Letter { account, to, group, flow, purpose, .. } = deliveries.letter;
-        let of_account = &mut self.router.accounts[account];
+impl Deliveries<'_> {
+    pub(crate) fn post<I: Io>(mut self, shard: &mut Shard, io: &mut I) {
+        let Letter { account, to, group, flow, purpose, .. } = self.letter;
+        let of_account = &mut shard.router.accounts[account];
         let destinations = (group.is_empty() && !of_account.crosses).then(|| of_account.destinations(to));
         if let Some(destinations) = destinations.filter(|it| it.queues.is_empty() && it.remote.is_none()) {
             let mask = destinations.siblings;
             if mask.is_empty() {
-                self.local.deliver_run(&destinations.plain, &mut deliveries.run);
+                shard.local.deliver_run(&destinations.plain, &mut self.run);
             } else if mask.len() == 1 && destinations.plain.is_empty() {
-                let origin = Origin { shard: self.id(), conn: purpose.slot(), cid: flow };
-                mask.iter()
-                    .for_each(|pos| self.router.siblings.open(pos).push_deliveries(account, origin, &deliveries.run));
-                return self.commit_large(io, mask);
+                let origin = Origin { shard: shard.id(), conn: purpose.slot(), cid: flow };
+                mask.iter().for_each(|pos| shard.router.siblings.open(pos).push_deliveries(account, origin, &self.run));
+                return shard.commit_large(io, mask);
             }
         }
-        self.flush_if_large(io);
-        deliveries.letters().for_each(|letter| _ = self.post(io, &letter));
+        shard.flush_if_large(io);
+        self.letters().for_each(|letter| _ = shard.post(io, &letter));
     }
+}
 
+impl DeliveryRun<'_> {
     /// Delivers a run of another shard to the plain subscriptions here.
-    pub(super) fn receive_deliveries<I: Io>(
-        &mut self,
-        io: &mut I,
-        account: AccountNo,
-        origin: Origin,
-        mut run: DeliveryRun<'_>,
-    ) {
-        self.local.deliver_run(&self.router.accounts[account].destinations(run.to).plain, &mut run);
+    pub(super) fn receive<I: Io>(mut self, shard: &mut Shard, io: &mut I, account: AccountNo, origin: Origin) {
+        shard.local.deliver_run(&shard.router.accounts[account].destinations(self.to).plain, &mut self);
         let flags = MessageFlags { plain: true, ..MessageFlags::default() };
-        for message in run {
-            self.flush_if_large(io);
-            self.receive_message(io, account, origin, flags, QueueNames::NONE, &message);
+        for message in self {
+            shard.flush_if_large(io);
+            shard.receive_message(io, account, origin, flags, QueueNames::NONE, &message);
         }
     }
 }
@@ -111,7 +106,7 @@ mod tests {
         let (out, (shard, world)) = (if is_together { together } else { apart }, &mut rig.shards[0]);
         for action in out.actions() {
             match action {
-                ServiceAction::Deliver(deliveries) => shard.post_deliveries(world, deliveries),
+                ServiceAction::Deliver(deliveries) => deliveries.post(shard, world),
                 ServiceAction::Publish(letter) => _ = shard.post(world, &letter),
                 other => unreachable!("{other:?}"),
             }

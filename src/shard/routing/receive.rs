@@ -36,7 +36,7 @@ impl Shard {
                         self.router.remove_finished(&mut self.local);
                     }
                 }
-                BatchItem::Deliveries { account, origin, run } => self.receive_deliveries(io, account, origin, run),
+                BatchItem::Deliveries { account, origin, run } => run.receive(self, io, account, origin),
                 BatchItem::TraceBegins(scope) => self.router.enter_trace(&mut self.local, scope.clone()),
                 BatchItem::TraceEnds => self.end_trace(io),
                 BatchItem::Refusal { share } => self.router.refused(&mut self.local, share),

@@ -406,7 +406,7 @@ impl Shard {
                 }
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
                 ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
-                ServiceAction::Deliver(deliveries) => self.post_deliveries(io, deliveries),
+                ServiceAction::Deliver(deliveries) => deliveries.post(self, io),
                 ServiceAction::Control(control) => self.obey_service(hosted, control),
                 ServiceAction::Subscribe(_) if hosted.is_withdrawn => {}
                 ServiceAction::Subscribe(subscription) => {
@@ -526,7 +526,7 @@ impl Shard {
         let origin = Source { shard: self.id(), conn: model.purpose.slot(), cid: model.flow };
         let publisher = Publisher { origin, here: None, echo: true };
         while let Some(burst) = actions.take_burst(model, &mut Shapes::new()) {
-            self.route_burst(io, &BurstSender::server(model.account, publisher, &Provenance::OWN), &burst);
+            BurstSender::server(model.account, publisher, &Provenance::OWN).route(self, io, &burst);
         }
     }
 
