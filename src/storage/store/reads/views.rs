@@ -57,9 +57,10 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    /// The memory that it keeps from being freed.
+    /// The memory of the runs that it does not share with its stream.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.memory.iter().map(|run| size_of::<DecodedRun>() + run.memory()).sum()
+        let own = self.memory.iter().filter(|run| Arc::strong_count(run) == 1);
+        own.map(|run| size_of::<DecodedRun>() + run.memory()).sum()
     }
 }
 
