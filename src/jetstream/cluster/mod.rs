@@ -805,7 +805,7 @@ impl Cluster {
             }
         }
         let updates = self.confirm_updates(context);
-        let pending_requests = self.pending_requests.expire(context);
+        let pending_requests = self.pending_requests.expire(context, &self.peers);
         if let Some(leader) = &mut self.leader {
             let (catalog, mut session) = leader.split(context, &self.peers);
             for Part { gather, index, info } in self.pending_requests.parts.drain(..) {

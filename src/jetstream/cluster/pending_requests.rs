@@ -29,8 +29,6 @@ use crate::jetstream::update_barriers::{BarrierId, PASSED};
 const CHANGE_NS: i64 = 10_000_000_000;
 /// How long a list or a successor waits for a stream: clients give up after five seconds.
 const DESCRIBE_NS: i64 = 3_000_000_000;
-/// No client waits for a confirmation, and asking again too soon would fill a slow link with questions whose answers come too late.
-const CONFIRM_TIMEOUT_NS: i64 = 60_000_000_000;
 /// How often a request looks whether a reservation has ended that no server confirms.
 const RECHECK_NS: i64 = 100_000_000;
 
@@ -172,7 +170,6 @@ impl PendingRequests {
             Purpose::Predecessor(_) if awaited.is_empty() => RECHECK_NS,
             Purpose::Delete(_) | Purpose::Predecessor(_) => DELETE_NS,
             Purpose::Describe { .. } => DESCRIBE_NS,
-            Purpose::Confirm => CONFIRM_TIMEOUT_NS,
             _ => CHANGE_NS,
         };
         self.last_ticket += 1;
@@ -376,9 +373,21 @@ impl PendingRequests {
     }
 
     /// Ends those that have taken too long. Returns the next deadline.
-    pub(super) fn expire(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
-        while let Some((_, ticket)) = self.deadlines.first().filter(|(due, _)| *due <= context.now.tick()) {
-            self.give_up(context, *ticket, &errors::UNAVAILABLE);
+    ///
+    /// A confirmation is asked for again under its ticket: the question may have been dropped, or its answer be on a slow link.
+    pub(super) fn expire(&mut self, context: &mut MetaContext<'_>, peers: &Peers) -> Option<Tick> {
+        while let Some(&(due, ticket)) = self.deadlines.first().filter(|(due, _)| *due <= context.now.tick()) {
+            let Running { request, deadline, .. } = self.running.get_mut(&ticket).expect("it has a deadline");
+            if !matches!(request.purpose, Purpose::Confirm) {
+                self.give_up(context, ticket, &errors::UNAVAILABLE);
+                continue;
+            }
+            *deadline = context.now.tick() + CHANGE_NS;
+            self.deadlines.remove(&(due, ticket));
+            self.deadlines.insert((*deadline, ticket));
+            let record = Arc::clone(&request.record);
+            let leaders = record.assignment().into_iter().flat_map(|it| peers.leaders(it));
+            leaders.for_each(|leader| self.ask(context, peers, leader, ticket));
         }
         self.deadlines.first().map(|(due, _)| *due)
     }
