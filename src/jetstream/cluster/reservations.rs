@@ -46,6 +46,7 @@ pub(super) struct ReservedSubjects(BTreeMap<(Time, u64), DeletedStream>);
 #[derive(Debug)]
 struct DeletedStream {
     subjects: Vec<String>,
+    /// The fewest that it can have had: a move may have ended.
     voters: usize,
 }
 
@@ -53,7 +54,8 @@ impl ReservedSubjects {
     pub(super) fn add_deleted(&mut self, now: Time, deleted: &Assignment) {
         let subjects = deleted.config.subjects.iter().chain(deleted.former_subjects.keys());
         self.0 = self.0.split_off(&(now - DELETE_NS, 0));
-        let stream = DeletedStream { subjects: subjects.cloned().collect(), voters: deleted.voters().len() };
+        let voters = deleted.voters().len().min(deleted.destination().len());
+        let stream = DeletedStream { subjects: subjects.cloned().collect(), voters };
         self.0.insert((now, deleted.number), stream);
     }
 }
