@@ -52,10 +52,7 @@ impl Store {
         let config = stream::Config { durability, ..config };
         let has_other_retention = config.retention != slot.draft.config().retention;
         if has_other_retention && config.retention == stream::Retention::Interest {
-            // From now on they decide which messages stay.
-            for number in Vec::from_iter(slot.consumers.keys().copied()) {
-                self.replicator().record_if_provisional(now, super::ConsumerKey { stream: of, number });
-            }
+            self.replicas.plan_recording_all(now.tick(), of, slot);
             self.writer().sweep(now, of, 0..u64::MAX);
         }
         let pending = self.writer().append_meta(now, of, &config, meta);

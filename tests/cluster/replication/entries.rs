@@ -137,6 +137,7 @@ fn an_ordered_consumer_outlasts_its_leader_once_messages_are_kept_for_it() {
     let mut config = info(&mut caller, "S")["config"].take();
     config["retention"] = "interest".into();
     caller.expect("STREAM.UPDATE.S", &config);
+    fill(&mut caller, "S", 1..=1);
     cluster.kill(1);
     assert_eq!(
         cluster.caller(cluster.await_leader("S")).expect("CONSUMER.NAMES.S", &Value::Null)["consumers"],

@@ -159,7 +159,7 @@ pub(crate) struct Replicas {
     urgent: BTreeSet<StreamId>,
     /// Leaders whose records ride along, by when those are due. They may have gone with an earlier entry.
     riding: VecDeque<(Tick, StreamId)>,
-    /// [Provisional](provisional) consumers that have got a receiver, by when they are to be recorded.
+    /// [Provisional](provisional) consumers, by when it is decided whether to record them.
     provisional: VecDeque<(Tick, super::ConsumerKey)>,
     /// The size of entries that have found no space, until there is.
     lacking_bytes: usize,

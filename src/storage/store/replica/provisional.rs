@@ -9,9 +9,9 @@ use super::{Leadership, Replicas, Replicator};
 use crate::base::clock::{Clock, Tick};
 use crate::base::work::{self, WorkMeter};
 use crate::storage::log::format::varint;
-use crate::storage::log::{Kind, Log, Urgency};
+use crate::storage::log::{Kind, Log, StreamId, Urgency};
 use crate::storage::store::{CREATE, ConsumerKey, ConsumerSlot, StreamSlot, head};
-use crate::storage::stream::Draft;
+use crate::storage::stream::{Draft, Retention};
 
 /// Consumers are looked at on multiples of this time, and no sooner than this after a receiver has come.
 const PERIOD_NS: i64 = 250_000_000;
@@ -22,6 +22,15 @@ impl Replicas {
     /// Has a provisional consumer recorded soon, if it has a receiver then.
     pub(in crate::storage::store) fn plan_recording(&mut self, now: Tick, key: ConsumerKey) {
         self.provisional.push_back((now + (2 * PERIOD_NS - (now - Tick::new(0)).rem_euclid(PERIOD_NS)), key));
+    }
+
+    /// Has those of a stream recorded next. With interest retention they decide which messages stay, and need no receiver.
+    pub(in crate::storage::store) fn plan_recording_all(&mut self, now: Tick, stream: StreamId, slot: &StreamSlot) {
+        for (&number, _) in
+            slot.consumers.iter().filter(|(_, it)| slot.replica.is_some() && it.consumer.config().memory)
+        {
+            self.provisional.push_front((now, ConsumerKey { stream, number }));
+        }
     }
 }
 
@@ -35,8 +44,10 @@ impl Replicator<'_> {
         {
             self.replicas.provisional.pop_front();
             work::count(1);
-            let entry = self.streams.entry(key).filter(|it| it.consumer.config().memory && !it.consumer.is_idle());
-            match entry.zip(self.streams.slot(key.stream).and_then(StreamSlot::leader)) {
+            let slot = self.streams.slot(key.stream);
+            let keeps_messages = slot.is_some_and(|it| it.draft.config().retention != Retention::Limits);
+            let is_due = |it: &&ConsumerSlot| it.consumer.config().memory && (keeps_messages || !it.consumer.is_idle());
+            match self.streams.entry(key).filter(is_due).zip(slot.and_then(StreamSlot::leader)) {
                 Some((entry, leader)) if leader.can_record(self.log, entry) => self.record_if_provisional(now, key),
                 Some(_) => self.replicas.plan_recording(now.tick(), key),
                 None => {}
