@@ -33,9 +33,10 @@ def need_nbd() -> None:
 class Disks:
     """Images, what serves them, and mounts. All of it goes when this is closed, whatever has happened."""
 
-    def __init__(self) -> None:
+    def __init__(self, below: pathlib.Path | None = None) -> None:
         self.stack = contextlib.ExitStack()
-        self.folder = pathlib.Path(self.stack.enter_context(tempfile.TemporaryDirectory(prefix="leat-faults-")))
+        folder = tempfile.TemporaryDirectory(prefix="leat-faults-", dir=below)
+        self.folder = pathlib.Path(self.stack.enter_context(folder))
 
     def __enter__(self) -> "Disks":
         return self
@@ -73,16 +74,21 @@ class NbdDisk:
     """A disk that nbdkit serves from an image, through nbdfuse and a loop device, with ext4 on it."""
 
     def __init__(
-        self, disks: Disks, filters: list[str], parameters: list[str], journal: pathlib.Path | None = None
+        self,
+        disks: Disks,
+        filters: list[str],
+        parameters: list[str],
+        journal: pathlib.Path | None = None,
+        mib: int = 1024,
     ) -> None:
         """`journal`: a device for ext4's journal, where that is not to fail with the rest."""
         self.disks, self.filters, self.parameters, self.journal = disks, filters, parameters, journal
-        self.image = disks.image("image", 1024)
+        self.image = disks.image("image", mib)
         self.failing = disks.folder / "failing"
         self.parts = contextlib.ExitStack()
         disks.stack.callback(self.down)
 
-    def up(self) -> pathlib.Path:
+    def up(self, *nbdfuse_options: str) -> pathlib.Path:
         """Returns the device."""
         folder = self.disks.folder
         address, point = folder / "socket", folder / "nbd"
@@ -95,7 +101,7 @@ class NbdDisk:
         self.parts.callback(self.cut)
         wait_for("nbdkit listens", address.exists)
         # Its complaints about a server that is gone are what is wanted.
-        client = subprocess.Popen(["nbdfuse", point, "--unix", address], stderr=subprocess.DEVNULL)
+        client = subprocess.Popen(["nbdfuse", *nbdfuse_options, point, "--unix", address], stderr=subprocess.DEVNULL)
         self.parts.callback(client.wait)
         self.parts.callback(succeeds, "fusermount3", "-u", "-z", point)
         wait_for("nbdfuse has mounted", (point / "nbd").exists)
