@@ -89,10 +89,13 @@ fn max_bytes_does_not_count_a_payload_that_is_not_sent() {
     let mut worker = Worker::start(1, "limits");
     worker.consumer("C", &json!({"headers_only": true}));
     worker.reply("s.a", &"x".repeat(5000));
-    let message = worker.pull("C", &json!({"batch": 2, "max_bytes": 3000, "no_wait": true}));
+    let message = worker.pull("C", &json!(1));
     let headers = message.headers.expect("they tell the size");
     let sent = message.subject.len() + message.reply.expect("a delivery").len() + headers.len();
     worker.consumer("D", &json!({"headers_only": true}));
-    assert_eq!(status(&worker.pull("D", &json!({"max_bytes": sent - 1}))), "409 Message Size Exceeds MaxBytes");
-    assert_eq!(worker.pull("D", &json!({"max_bytes": sent})).headers, Some(headers));
+    assert_eq!(
+        status(&worker.pull("D", &json!({"batch": 1, "max_bytes": sent - 1}))),
+        "409 Message Size Exceeds MaxBytes"
+    );
+    assert_eq!(worker.pull("D", &json!({"batch": 1, "max_bytes": sent})).headers, Some(headers));
 }
