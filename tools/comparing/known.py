@@ -14,6 +14,8 @@ from .places import PLACES
 MANUAL = ROOT / "src/cli/manual/compatibility.md"
 # The path under which a step is judged before it is played, for those that break the reference.
 NOT_PLAYED = "not played"
+# That of a consumer which asks for none.
+MAX_ACK_PENDING = 1000
 
 
 class Case:
@@ -117,7 +119,7 @@ def exceeds_lowered_limit(case: Case) -> bool:
         (past.step.body.get("max_ack_pending") for past in case.now.history() if past.step.verb == "reload"), 0
     )
     consumers = (config for name, config in case.now.configs.items() if name.startswith(f"{case.stream}."))
-    return bool(limit) and any(config.get("max_ack_pending", 0) > limit for config in consumers)
+    return bool(limit) and any(config.get("max_ack_pending", MAX_ACK_PENDING) > limit for config in consumers)
 
 
 def has_total_limit(case: Case) -> bool:
@@ -579,6 +581,23 @@ KNOWN = [
             and exceeds_lowered_limit(case)
         ),
         diverges=False,
+    ),
+    Known(
+        "goes on behind the `ack_floor` that the consumer shows",
+        r"/reset_seq$",
+        lambda case: (
+            not case.step.body and case.leat_has_more() and any(past.removed(case.stream) for past in case.history)
+        ),
+    ),
+    Known(
+        "only where that overlaps the filters, and then possibly further",
+        r"/num_ack_pending$",
+        lambda case: (
+            case.step.verb == "STREAM.PURGE"
+            and "filter" in case.step.body
+            and case.has_new_filters()
+            and case.leat_has_more()
+        ),
     ),
     Known("keeps no message for a consumer that begins behind it", r"^state/\w/stored/\d+$", kept_before_a_start),
 ]
