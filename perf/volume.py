@@ -2,7 +2,7 @@
 """Measures stored publishes on the volume of TMPDIR, and prints the Markdown table of volume.md.
 
 For a slow volume that nothing else uses: a rented one, or that of tools/slow-volume.py. Needs two CPUs, 6 GiB on the
-volume and `cargo build --release`. All shards share CPU 0, and the load has CPU 1. It takes about six minutes.
+volume and `cargo build --release`. All shards share CPU 0, and the load has CPU 1. It takes about four minutes.
 """
 
 import json
