@@ -14,7 +14,7 @@ from .places import PLACES
 MANUAL = ROOT / "src/cli/manual/compatibility.md"
 # The path under which a step is judged before it is played, for those that break the reference.
 NOT_PLAYED = "not played"
-# That of a consumer which asks for none.
+# The default of a consumer with acknowledgements.
 MAX_ACK_PENDING = 1000
 
 
@@ -119,7 +119,8 @@ def exceeds_lowered_limit(case: Case) -> bool:
         (past.step.body.get("max_ack_pending") for past in case.now.history() if past.step.verb == "reload"), 0
     )
     consumers = (config for name, config in case.now.configs.items() if name.startswith(f"{case.stream}."))
-    return bool(limit) and any(config.get("max_ack_pending", MAX_ACK_PENDING) > limit for config in consumers)
+    pending = (it.get("max_ack_pending", 0 if it.get("ack_policy") == "none" else MAX_ACK_PENDING) for it in consumers)
+    return bool(limit) and any(most > limit for most in pending)
 
 
 def has_total_limit(case: Case) -> bool:
