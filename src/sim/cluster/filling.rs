@@ -38,7 +38,23 @@ fn full_world(seed: u64) -> World {
     world
 }
 
-fn assert_purge_makes_room(mut world: World) {
+/// The term in which a server leads the group.
+fn term_of(world: &World, index: usize) -> Option<u64> {
+    Some(world.servers[index].process.as_ref()?.tenures.get(&0)?.term)
+}
+
+/// A [world to fill](world_to_fill) whose group has three members and sleeps; its leader, and its followers.
+fn three_to_fill(seed: u64) -> (World, usize, [usize; 2]) {
+    let has_three = |world: &World| world.histories[0].roster.members.len() == 3;
+    let mut world = (seed << 5..).map(world_to_fill).find(has_three).expect("there are seeds without end");
+    world.shared.large_one_in = 1;
+    world.await_sleep();
+    let mut members = world.histories[0].roster.members.clone();
+    let leader = members.remove(members.iter().position(|at| term_of(&world, *at).is_some()).expect("one leads"));
+    (world, leader, [members[0], members[1]])
+}
+
+fn await_room_after_purge(world: &mut World) {
     let stored = world.histories[0].last_seq;
     world.await_that(30, "a message is stored after a purge", |world| {
         world.ask(0, Ask::PurgeAll);
@@ -46,6 +62,10 @@ fn assert_purge_makes_room(mut world: World) {
         world.ask(0, Ask::Publish);
         world.histories[0].last_seq > stored + 40
     });
+}
+
+fn assert_purge_makes_room(mut world: World) {
+    await_room_after_purge(&mut world);
     // Followers that were full before the others catch up too.
     world.await_sleep();
     world.recover();
@@ -76,19 +96,12 @@ fn new_consumers_leave_full_disks_the_room_for_a_purge() {
 fn a_leader_with_a_full_follower_stays_while_the_other_catches_up() {
     // In 113, cleaning moves a message in parts that the cache has from its former place.
     for seed in [113].into_iter().filter(|_| are_fixed()).chain(seeds(6)) {
-        let has_three = |world: &World| world.histories[0].roster.members.len() == 3;
-        let mut world = (seed << 5..).map(world_to_fill).find(has_three).expect("there are seeds without end");
-        world.shared.large_one_in = 1;
-        let members = world.histories[0].roster.members.clone();
-        let term_of = |world: &World, index: usize| Some(world.servers[index].process.as_ref()?.tenures.get(&0)?.term);
-        world.await_sleep();
-        let (leader, term) = members.iter().find_map(|at| Some((*at, term_of(&world, *at)?))).expect("one leads");
-        let others = Vec::from_iter(members.iter().copied().filter(|index| *index != leader));
-        let (full, late) = (others[0], others[1]);
+        let (mut world, leader, [full, late]) = three_to_fill(seed);
+        let term = term_of(&world, leader);
         world.limit_disk(full, 10 << 20);
         world.cut_power(late);
-        world.servers[late].runs_from = world.shared.now + 5 * SECOND;
-        for _ in 0..45 {
+        world.servers[late].runs_from = world.shared.now + 4 * SECOND;
+        for _ in 0..35 {
             (0..3).for_each(|_| world.ask(0, Ask::Publish));
             world.run_for(100 * MS);
         }
@@ -96,30 +109,46 @@ fn a_leader_with_a_full_follower_stays_while_the_other_catches_up() {
             world.network.hold(world.shared.now, leader, late, world.shared.now + 500 * MS);
             world.run_for(505 * MS);
         }
-        assert_eq!(term_of(&world, leader), Some(term), "{}", world.describe());
+        assert_eq!(term_of(&world, leader), term, "{}", world.describe());
         world.recover();
     }
 }
 
 #[test]
+fn a_full_follower_replaces_the_leader_that_it_blocks_while_the_other_is_down() {
+    let is_replaced = |seed: u64| {
+        let (mut world, leader, [full, down]) = three_to_fill(seed);
+        world.limit_disk(full, 10 << 20);
+        world.cut_power(down);
+        world.servers[down].runs_from = world.shared.now + 1000 * SECOND;
+        let term = term_of(&world, leader);
+        for step in 0..120 {
+            // The leader then loses its majority, and is elected again with the entries that block it.
+            if step == 30 && seed % 2 == 1 {
+                world.network.hold(world.shared.now, full, leader, world.shared.now + 3 * SECOND);
+            }
+            (0..3).for_each(|_| world.ask(0, Ask::Publish));
+            world.run_for(100 * MS);
+        }
+        let is_replaced = term_of(&world, leader) != term;
+        await_room_after_purge(&mut world);
+        world.recover();
+        is_replaced && seed.is_multiple_of(2)
+    };
+    let replaced = Vec::from_iter(seeds(6).map(is_replaced));
+    assert!(replaced.contains(&true) || !are_fixed(), "no leader has resigned");
+}
+
+#[test]
 fn full_followers_replace_the_leader_that_they_block_without_a_wait() {
     let leaderless_ns = |seed: u64| {
-        let has_three = |world: &World| world.histories[0].roster.members.len() == 3;
-        let mut world = (seed << 5..).map(world_to_fill).find(has_three).expect("there are seeds without end");
-        world.shared.large_one_in = 1;
-        let members = world.histories[0].roster.members.clone();
-        let leads = |world: &World, at: usize| world.servers[at].process.iter().any(|it| it.tenures.contains_key(&0));
-        world.await_sleep();
-        for member in &members {
-            if !leads(&world, *member) {
-                world.limit_disk(*member, 10 << 20);
-            }
-        }
+        let (mut world, leader, followers) = three_to_fill(seed);
+        followers.into_iter().for_each(|follower| world.limit_disk(follower, 10 << 20));
         let (mut led_at, mut longest) = (world.shared.now, 0);
         for _ in 0..80 {
             (0..3).for_each(|_| world.ask(0, Ask::Publish));
             world.run_for(100 * MS);
-            if members.iter().any(|member| leads(&world, *member)) {
+            if followers.into_iter().chain([leader]).any(|member| term_of(&world, member).is_some()) {
                 led_at = world.shared.now;
             }
             longest = longest.max(world.shared.now - led_at);

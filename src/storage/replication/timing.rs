@@ -29,6 +29,8 @@ pub(super) const QUORUM_LOST_NS: i64 = 5000 * MS;
 pub(super) const STALL_NS: i64 = 2000 * MS;
 /// A leader resigns when full followers have kept it from committing for so long.
 pub(super) const BLOCKED_NS: i64 = 1000 * MS;
+/// The same if the followers need its vote. A member that only restarts is back by then, and takes the entries.
+pub(super) const WITHDRAWAL_NS: i64 = 5000 * MS;
 /// A log counts as exhausted for so long after it has had no room for a consumer: until a leader that it blocks has resigned.
 pub(super) const EXHAUSTED_NS: i64 = 2 * BLOCKED_NS;
 /// That leader then does not campaign for so long: enough for another leader to be blocked too, and for a full one to be elected.

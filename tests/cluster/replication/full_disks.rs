@@ -160,6 +160,23 @@ fn a_server_that_is_down_has_no_room_for_a_configuration() {
 }
 
 #[test]
+fn a_purge_empties_the_full_follower_that_a_majority_needs() {
+    require_right_to_mount();
+    let (mut cluster, _disks) = start(1);
+    let mut caller = cluster.caller(2);
+    create(&mut caller, "S", &json!({}));
+    cluster.make_leader("S", 2);
+    cluster.kill(1);
+    // The leader takes a burst before it hears that the disk is full.
+    let payload = "x".repeat(1_000_000);
+    let mut publisher = cluster.caller(2);
+    (0..60).for_each(|_| _ = publisher.send("S", &[], &payload));
+    wait_until("a message is refused", ELECTION, || publish(&mut caller, "S") == Some(10023));
+    caller.request("STREAM.PURGE.S", &Value::Null);
+    await_room(&mut caller, "S");
+}
+
+#[test]
 fn a_burst_of_updates_leaves_full_disks_the_room_for_a_purge() {
     require_right_to_mount();
     let (cluster, _disks) = start(3);

@@ -291,7 +291,7 @@ impl Group {
         }
         let last = self.reported_last(cx);
         let members = Box::new([self.node.certain_members().clone(), self.node.members().clone()]);
-        let (committed, is_leader) = (self.known_commit(cx), self.led_term == self.node.term());
+        let (committed, is_leader) = (self.known_commit(cx), *self.led_terms.end() == self.node.term());
         let (lineage, claim) = (self.whole_lineage(cx), self.claim(cx));
         let report = Report { boot, round, last, committed, is_leader, matched, members, lineage, claim };
         self.send(cx, from, Body::Report(report));

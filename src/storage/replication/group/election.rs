@@ -177,7 +177,7 @@ impl Group {
         }
     }
 
-    pub(super) fn take_vote_request(&mut self, cx: &mut Context<'_>, from: ServerId, message: Message) {
+    pub(super) fn take_vote_request(&mut self, cx: &mut Context<'_>, from: ServerId, mut message: Message) {
         let Body::RequestVote { campaign, last, members_version, ref lineage } = message.body else { return };
         if self.is_of_other_history(cx, lineage, last) {
             return self.greet_follower(from);
@@ -203,6 +203,12 @@ impl Group {
         }
         if !self.may_vote_for(last) {
             return;
+        }
+        if let Body::RequestVote { last, .. } = &mut message.body
+            && self.withdraws_for(*last)
+        {
+            // The crate compares it with the whole log.
+            *last = self.node.entries().last().max(*last);
         }
         let term = message.term;
         self.node.step(from, message);

@@ -94,7 +94,7 @@ impl Group {
         if is_current { self.commit_id().max(self.state.committed) } else { self.commit_id() }
     }
 
-    fn commit_id(&self) -> EntryId {
+    pub(super) fn commit_id(&self) -> EntryId {
         self.node.entries().id(self.node.commit()).unwrap_or(ORIGIN)
     }
 

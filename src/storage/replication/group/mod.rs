@@ -21,7 +21,7 @@ mod stranded;
 
 use std::collections::VecDeque;
 use std::mem::discriminant;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use smallvec::SmallVec;
 
@@ -130,8 +130,8 @@ pub(super) struct Group {
     leader: Option<(ServerId, Time)>,
     /// The version of the members that the users were told of.
     members_version: u64,
-    /// The last term that it has led since its log began, or 0.
-    led_term: u64,
+    /// Ends with the last term that it has led since its log began, or 0. In these it has helped no other leader to commit.
+    led_terms: RangeInclusive<u64>,
     /// The last term whose leader has answered an inquiry, or 0.
     reported_term: u64,
     following: Following,
@@ -246,7 +246,7 @@ impl Group {
             is_damaged: false,
             is_superseded: false,
             leader: None,
-            led_term: 0,
+            led_terms: 0..=0,
             reported_term: 0,
             following: Following::new(now),
             leading: None,
@@ -491,7 +491,12 @@ impl Group {
         self.end_lost_lead(cx);
         if self.node.is_leader() && self.leading.is_none() {
             self.leading = Some(Box::new(Leading::new(self.node.term())));
-            self.led_term = self.node.term();
+            // The last entry is the first of this term.
+            let (entries, term) = (self.node.entries(), self.node.term());
+            let before = entries.id(entries.last().index.saturating_sub(1));
+            let goes_on = before.is_some_and(|id| id != ORIGIN && self.led_terms.contains(&id.term));
+            let first = if goes_on { *self.led_terms.start() } else { term };
+            self.led_terms = first..=term;
             cx.common.elections.won += 1;
         }
         if self.node.leader() != self.leader() {
@@ -563,7 +568,7 @@ impl Group {
         self.node = Node::new(&self.state, Entries::new(replica.applied(), replica.unapplied().cloned()));
         (self.told, self.is_incomplete, self.held) =
             (replica.applied().index, replica.is_incomplete(), Held::default());
-        self.led_term = 0;
+        self.led_terms = 0..=0;
         self.note_role(cx);
     }
 

@@ -148,7 +148,7 @@ impl Group {
         let state_pending = self.write_state(cx);
         self.node = Node::new(&self.state, entries);
         self.node.follow(leader, self.state.term);
-        (self.told, self.receiving) = (at.index, None);
+        (self.told, self.receiving, self.led_terms) = (at.index, None, 0..=0);
         self.confirm(leader, at.index);
         self.await_flush(cx, pending.max(state_pending), None);
     }

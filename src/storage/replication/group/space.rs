@@ -7,6 +7,10 @@
 //!   consumers. Followers tell it of that limit before they reach it.
 //! - Messages that it has taken before it knew that block all later entries. If a majority lacks them, it resigns
 //!   and *abstains*: those elect one of them, whose first entry replaces the messages.
+//! - If they are a majority only with the leader, as with two replicas or a server down, it also *withdraws* its entries:
+//!   it votes as if its log ended at its commit index. The rest must be of terms that it has led since its start. Nobody else
+//!   commits in those, and a leader of another term that has committed has a majority that refuses the candidate. Should a
+//!   server with those entries be elected instead, they are committed as usual.
 //! - A full follower that lacks committed messages would never get to the removals behind them. It asks for a transfer,
 //!   which begins with those, and breaks off where the disk is still full. The next one waits for space or for removals.
 //!   The end of a transfer, with consumers and remembered ids, waits until later checkpoints have room for it.
@@ -16,7 +20,8 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::links::Links;
-use crate::storage::replication::timing::{ABSTENTION_NS, BLOCKED_NS, EXHAUSTED_NS, UNFIT_NS};
+use crate::storage::replication::state::is_as_good;
+use crate::storage::replication::timing::{ABSTENTION_NS, BLOCKED_NS, EXHAUSTED_NS, UNFIT_NS, WITHDRAWAL_NS};
 use crate::storage::store::{EntryId, Fitting, RaftEntry};
 
 /// Since when a commit index has not advanced for want of space.
@@ -81,23 +86,50 @@ impl Group {
         // One with room catches up, and a resignation would only break its transfer off.
         let is_stuck = |voter| self.is_reachable(links, voter) && self.fitness_of(links, voter) != Fitness::Fit;
         let lags = |voter| voter != self.state.me && is_stuck(voter) && self.node.matched(voter) < last;
-        let is_blocked = lacks_room && commit < last && members.is_majority(lags);
+        let timeout_ns = if members.is_majority(lags) {
+            Some(BLOCKED_NS)
+        } else {
+            // Any other follower would get the entries, and be elected with them.
+            let mut followers =
+                members.voters.iter().filter(|it| **it != self.state.me && self.is_reachable(links, **it));
+            let are_all_stuck = followers.clone().all(|it| lags(*it));
+            // After a start or an election nothing is known of it, until it asks for a transfer.
+            let has_successor = followers.any(|it| !(1..commit).contains(&self.node.matched(*it)) && !is_behind(*it));
+            (are_all_stuck && has_successor && self.may_withdraw()).then_some(WITHDRAWAL_NS)
+        };
+        let timeout_ns = timeout_ns.filter(|_| lacks_room && commit < last);
         let known = leading.blockage.filter(|blockage| blockage.commit == commit);
-        let blockage = known.or(is_blocked.then_some(Blockage { since: cx.now, commit }));
+        let blockage = known.or(timeout_ns.map(|_| Blockage { since: cx.now, commit }));
         let grows = |voter| self.is_reachable(links, voter) && self.fitness_of(links, voter) != Fitness::Exhausted;
         cx.store.streams.set_followers_full(self.of, lacks_room, lacks_room && !members.is_majority(grows));
         self.leading.iter_mut().for_each(|leading| (leading.lacks_room, leading.blockage) = (lacks_room, blockage));
-        if is_blocked && blockage.is_some_and(|blockage| cx.now - blockage.since >= BLOCKED_NS) {
+        if blockage.zip(timeout_ns).is_some_and(|(blockage, timeout_ns)| cx.now - blockage.since >= timeout_ns) {
             self.abstention = Some(Blockage { since: cx.now, commit });
             // Without a handover: the next election is left to the others.
             self.lose_leader(cx, UNFIT_NS);
         }
     }
 
+    fn standing_abstention(&self) -> Option<Blockage> {
+        self.abstention.filter(|blockage| blockage.commit == self.node.commit())
+    }
+
     /// Before this it does not campaign.
     pub(super) fn abstains_until(&self) -> Tick {
-        let standing = self.abstention.filter(|blockage| blockage.commit == self.node.commit());
-        standing.map_or(Tick::MIN, |blockage| blockage.since + ABSTENTION_NS)
+        self.standing_abstention().map_or(Tick::MIN, |blockage| blockage.since + ABSTENTION_NS)
+    }
+
+    /// Whether it knows that it has helped to commit nothing behind its commit index.
+    fn may_withdraw(&self) -> bool {
+        let (entries, is_own) = (self.node.entries(), |id: EntryId| self.led_terms.contains(&id.term));
+        entries.id(self.node.commit() + 1).is_some_and(is_own)
+            && is_own(entries.last())
+            && !self.node.has_proposed_members()
+    }
+
+    /// Whether a candidate whose log ends at `last` gets its vote, although this log may be longer.
+    pub(super) fn withdraws_for(&self, last: EntryId) -> bool {
+        self.standing_abstention().is_some() && self.may_withdraw() && is_as_good(last, self.commit_id())
     }
 
     /// What has to change before another transfer to a full follower is of use: the count of messages that have gone.
