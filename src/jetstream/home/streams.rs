@@ -406,6 +406,8 @@ impl Home {
         self.streams.insert(of, entry);
         if self.streams[of].config.replicas() != old.replicas() {
             self.rescale(context, of);
+        } else if gets_interest {
+            self.consumer_handler().rescale_consumers(context, of);
         }
         let has_lost_interest = gets_interest && !keeps_all && self.streams[of].consumers.is_empty();
         let config = &self.streams[of].config;

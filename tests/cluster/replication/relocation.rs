@@ -312,6 +312,25 @@ fn replicas_count_against_the_limit_of_an_account() {
 }
 
 #[test]
+fn interest_retention_gives_consumers_the_replicas_of_their_stream() {
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({}));
+    cluster.make_leader("S", 1);
+    for (name, replicas) in [("one", 1), ("unset", 0)] {
+        let consumer = json!({"durable_name": name, "ack_policy": "explicit", "num_replicas": replicas});
+        caller.expect(&format!("CONSUMER.CREATE.S.{name}"), &json!({"stream_name": "S", "config": consumer}));
+    }
+    update(&mut caller, "S", &json!({"retention": "interest"}));
+    cluster.kill(1);
+    cluster.await_leader("S");
+    for (name, replicas) in [("one", 3), ("unset", 0)] {
+        let shown = caller.expect(&format!("CONSUMER.INFO.S.{name}"), &Value::Null);
+        assert_eq!(shown["config"]["num_replicas"], replicas, "{name}");
+    }
+}
+
+#[test]
 fn cancelling_a_move_does_not_get_round_the_limit_of_an_account() {
     skip_on_peer("it does not check a cancellation");
     let cluster = Cluster::start_with(&[1, 1, 1], limited);

@@ -598,13 +598,14 @@ impl ConsumerHandler<'_> {
         Ok((key, pending))
     }
 
-    /// Moves the consumers of a stream that has another number of replicas now to its tier, and fits their own numbers.
+    /// Fits the consumers' numbers of replicas to the replicas and the retention of their stream, and moves them to their tiers.
     pub(super) fn rescale_consumers(&mut self, context: &mut Context<'_>, of: StreamId) {
         let stream = self.streams[of].config.clone();
         for key in self.streams.consumers_of(of) {
             let entry = self.consumers.entries.get_mut(&key).expect("the stream has named it");
-            let is_bound = entry.config.num_replicas != 0 && stream.retention != RetentionPolicy::Limits;
-            if is_bound || entry.config.num_replicas > stream.num_replicas {
+            let own = entry.config.num_replicas;
+            let is_bound = own != 0 && stream.retention != RetentionPolicy::Limits;
+            if is_bound && own != stream.num_replicas || own > stream.num_replicas {
                 let config =
                     ConsumerConfig { num_replicas: stream.num_replicas, ..ConsumerConfig::clone(&entry.config) };
                 let meta = &entry.record(context, key, &config);
