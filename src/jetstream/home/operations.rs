@@ -182,6 +182,7 @@ forward! {
     fn erase(now: &Clock, of: StreamId, seq: u64) -> Result<Option<Pending>, Refused>;
     fn purge(now: &Clock, of: StreamId, purge: &Purge<'_>) -> Result<Option<Purged>, Refused>;
     fn create_set() -> StreamId;
+    fn record_consumers_of(now: &Clock, of: StreamId) -> Option<bool> => replicator();
 }
 
 // Reads, which may have to begin one of the disk, or to ask for a flush.

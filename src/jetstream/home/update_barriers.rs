@@ -1,5 +1,6 @@
 //! The way of an [update's barrier](crate::jetstream::update_barriers) at the leader of its stream: it waits for what is on the
-//! routes, for the requests about consumers in the [backlog](super::backlog), for their scans, and at last for their commit.
+//! routes, for the requests about consumers in the [backlog](super::backlog), for their scans, for the records of
+//! provisional consumers, and at last for the commit of all that.
 
 use super::assigned::save_record;
 use super::forwarding::{FenceWait, Forwarding};
@@ -175,6 +176,7 @@ impl Home {
             _ if barrier.is_broken(&self.streams, of) => barrier.fail(context, &self.streams, &self.forwarding, of),
             Waiter::Catalog(id, _) if barrier.deadline <= context.now.tick() => id.answer(context.out, false),
             _ if self.has_creations(of) => return Err(Undecided),
+            _ if !record_consumers(context, of)? => barrier.fail(context, &self.streams, &self.forwarding, of),
             Waiter::Catalog(id, token) => {
                 let entry = self.streams.get_mut(of).expect("it is served");
                 entry.recorded.barrier_token = *token;
@@ -184,6 +186,7 @@ impl Home {
                     self.agenda.answers.stream_changed(id.account, &entry.config.name, of, pending);
                 }
                 let pending = self.agenda.answers.consumers_pending(id.account, &self.streams[of].config.name);
+                let pending = context.store.confirmation(context.now, of, pending);
                 self.agenda.answers.push(context, of, pending, id.account, &id.reply(), PASSED);
             }
             Waiter::Retention => self.streams.apply_deferred_interest(context, of),
@@ -215,6 +218,14 @@ impl StreamEntry {
     fn was_just_interrupted(&self, now: Tick) -> bool {
         self.interrupted_until.is_some_and(|end| now < end + RECENT_NS)
     }
+}
+
+/// Returns whether the disks have had room for the provisional consumers of a stream.
+fn record_consumers(context: &mut Context<'_>, of: StreamId) -> Result<bool, Undecided> {
+    context.store.record_consumers_of(context.now, of).ok_or_else(|| {
+        context.store.wake_stream(of);
+        Undecided
+    })
 }
 
 fn is_without_barriers(context: &Context<'_>, entry: &StreamEntry) -> bool {

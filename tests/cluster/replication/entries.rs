@@ -133,16 +133,17 @@ fn a_job_that_is_published_without_a_majority_keeps_its_only_attempt() {
 #[test]
 fn an_ordered_consumer_outlasts_its_leader_once_messages_are_kept_for_it() {
     let (mut cluster, mut caller) = start();
-    create_push(&mut caller, "w", ordered());
+    // Their lists of keys take several turns to record.
+    (0..5_000).for_each(|key| caller.client.publish(&format!("S.{key}"), ""));
+    caller.store("S", "last");
+    let mut watcher = ordered();
+    (watcher["deliver_policy"], watcher["filter_subject"]) = ("last_per_subject".into(), "S.>".into());
+    (0..30).for_each(|nth| create_push(&mut caller, &format!("w{nth}"), watcher.clone()));
     let mut config = info(&mut caller, "S")["config"].take();
     config["retention"] = "interest".into();
     caller.expect("STREAM.UPDATE.S", &config);
-    fill(&mut caller, "S", 1..=1);
     cluster.kill(1);
-    assert_eq!(
-        cluster.caller(cluster.await_leader("S")).expect("CONSUMER.NAMES.S", &Value::Null)["consumers"],
-        json!(["w"])
-    );
+    assert_eq!(cluster.caller(cluster.await_leader("S")).expect("CONSUMER.NAMES.S", &Value::Null)["total"], 30);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Clients make an ordered consumer for each listing of keys, history and object, and are done with it within milliseconds.
 //! Recording it would cost every replica two commits and a list of all keys. So it is recorded only when it has kept a receiver
-//! for a while, as a watcher does, at an update, at a handover, and when its stream gets interest retention. Until then it ends
+//! for a while, as a watcher does, at an update, at a handover, and before its stream gets interest retention. Until then it ends
 //! with its leader's tenure.
 
 use super::{Leadership, Replicas, Replicator};
@@ -24,7 +24,8 @@ impl Replicas {
         self.provisional.push_back((now + (2 * PERIOD_NS - (now - Tick::new(0)).rem_euclid(PERIOD_NS)), key));
     }
 
-    /// Has those of a stream recorded next. With interest retention they decide which messages stay, and need no receiver.
+    /// Has those recorded next that a stream still has when it gets interest retention. They decide which messages stay then, and
+    /// need no receiver.
     pub(in crate::storage::store) fn plan_recording_all(&mut self, now: Tick, stream: StreamId, slot: &StreamSlot) {
         for (&number, _) in
             slot.consumers.iter().filter(|(_, it)| slot.replica.is_some() && it.consumer.config().memory)
@@ -46,13 +47,40 @@ impl Replicator<'_> {
             work::count(1);
             let slot = self.streams.slot(key.stream);
             let keeps_messages = slot.is_some_and(|it| it.draft.config().retention != Retention::Limits);
-            let is_due = |it: &&ConsumerSlot| it.consumer.config().memory && (keeps_messages || !it.consumer.is_idle());
-            match self.streams.entry(key).filter(is_due).zip(slot.and_then(StreamSlot::leader)) {
-                Some((entry, leader)) if leader.can_record(self.log, entry) => self.record_if_provisional(now, key),
-                Some(_) => self.replicas.plan_recording(now.tick(), key),
-                None => {}
+            let is_due = |it: &ConsumerSlot| it.consumer.config().memory && (keeps_messages || !it.consumer.is_idle());
+            if self.streams.entry(key).is_some_and(is_due) && !self.record_if_room(now, key) {
+                self.replicas.plan_recording(now.tick(), key);
             }
         }
+    }
+
+    /// Records a slice of those of a stream. Returns whether all have found room; `None` if some are left for another turn.
+    pub(crate) fn record_consumers_of(&mut self, now: &Clock, stream: StreamId) -> Option<bool> {
+        let Some((slot, leader)) = self.streams.slot(stream).and_then(|slot| Some((slot, slot.leader()?))) else {
+            return Some(true);
+        };
+        let in_memory = slot.consumers.iter().filter(|(_, it)| it.consumer.config().memory);
+        let numbers = in_memory.map(|(number, _)| *number).filter(|number| leader.stopped_below <= *number);
+        let (numbers, meter) = (Vec::from_iter(numbers), WorkMeter::start());
+        for key in numbers.into_iter().map(|number| ConsumerKey { stream, number }) {
+            if meter.is_step_done() {
+                return None;
+            }
+            if !self.record_if_room(now, key) {
+                return Some(false);
+            }
+        }
+        Some(true)
+    }
+
+    /// Returns `false` if there is none.
+    fn record_if_room(&mut self, now: &Clock, key: ConsumerKey) -> bool {
+        let leader = self.streams.slot(key.stream).and_then(StreamSlot::leader);
+        let has_room = self.streams.entry(key).zip(leader).is_none_or(|(it, leader)| leader.can_record(self.log, it));
+        if has_room {
+            self.record_if_provisional(now, key);
+        }
+        has_room
     }
 
     /// One that has stopped for a handover stays as it is.
