@@ -53,6 +53,8 @@ pub(super) enum Clearance {
     New,
     /// It was held, and those before it are served.
     First,
+    /// The same, and it has waited for predecessors since then.
+    Waited(Tick),
     Passed,
     /// Its own barrier has, or one that it has waited for.
     Failed,

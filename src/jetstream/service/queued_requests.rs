@@ -11,6 +11,9 @@ use crate::jetstream::request_queue::{Target, Verdict, is_queued};
 use crate::jetstream::update_barriers::Clearance;
 use crate::shard::service::{Outbox, ShardEnv};
 
+/// A request that has waited so long waits for no further predecessor. Its client is about to give up.
+const PREDECESSORS_NS: i64 = 3_000_000_000;
+
 impl JetStream {
     /// Serves a request at once, or when its account has its next share.
     pub(super) fn serve_in_turn(&mut self, env: &mut ShardEnv<'_>, place: usize, request: Request<'_>) {
@@ -58,7 +61,13 @@ impl JetStream {
                 self.refuse(env, place, request, &errors::UNAVAILABLE);
                 return self.requests.release_after(&request);
             }
-            let id = self.requests.begin_barrier(env.now.tick(), &self.server, request, Clearance::First);
+            let now = env.now.tick();
+            let since = if let Clearance::Waited(since) = clearance { since } else { now };
+            let id = self.requests.begin_barrier(now, &self.server, request, Clearance::Waited(since));
+            if now - since >= PREDECESSORS_NS {
+                // Those behind it have waited as long, and fail with it.
+                return id.answer(env.out, false);
+            }
             self.with_cluster(env, |cluster, context| cluster.await_predecessor(context, id, number));
             return;
         }

@@ -29,6 +29,28 @@ fn await_no_responders(caller: &mut Caller, subject: &str) {
 }
 
 #[test]
+fn a_creation_is_answered_while_deletions_keep_reserving_its_subjects() {
+    let mut cluster = tagged();
+    let (mut cleaner, mut creator) = (cluster.caller(0), cluster.caller(1));
+    let names = Vec::from_iter((0..80).map(|nth| format!("D{nth}")));
+    for name in &names {
+        let mut config = on("n2", 1);
+        config["subjects"] = json!([format!("d.{name}")]);
+        create(&mut cleaner, name, &config);
+    }
+    cluster.kill(2);
+    let mut delete = |name: &str| cleaner.request(&format!("STREAM.DELETE.{name}"), &Value::Null);
+    // Those before the leader knows of the loss wait for that server.
+    names[..3].iter().for_each(|name| _ = delete(name));
+    creator.send("$JS.API.STREAM.CREATE.W", &[], &json!({"name": "W", "subjects": ["d.>"]}).to_string());
+    let answer = names[3..].iter().find_map(|name| {
+        delete(name);
+        creator.client.next_msg_within(MOMENT / 3)
+    });
+    assert!(answer.expect("it waits as long as the deletions go on").text().contains("err_code"));
+}
+
+#[test]
 fn a_server_that_is_left_alone_refuses_and_keeps_everything() {
     let mut cluster = tagged();
     let mut caller = cluster.caller(0);
