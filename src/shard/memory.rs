@@ -5,10 +5,11 @@
 //!
 //! | Use | May take | Then |
 //! |---|---|---|
-//! | [`Use::Connections`] | what the next three leave of 7/8, at least 1/8 | large messages wait to be read beyond a quarter of that (`connection/admission.rs`); from half of it, stall gates and pacing begin earlier; above it the longest queues are cut off |
+//! | [`Use::Connections`] | what the next four leave of 7/8, at least 1/8 | large messages wait to be read beyond a quarter of that (`connection/admission.rs`); from half of it, stall gates and pacing begin earlier; above it the longest queues are cut off |
 //! | [`Use::Unflushed`] | 1/16 | publishers are suspended (`service/backpressure.rs`); refused only if all of the limit is used |
 //! | [`Use::Batches`] | 1/4 | further messages of atomic batches are refused, and batch gets that would wait behind others |
-//! | [`Use::Streams`] | 3/4; down to 1/8 beside much that no figure covers; 7/8 for rings | publishes that add to memory streams are refused |
+//! | [`Use::Held`] | what batches leave of 1/4 | such batch gets are refused, and backups of large streams in memory |
+//! | [`Use::Streams`] | 3/4; down to 1/8 beside much that is held, or that no figure covers; 7/8 for rings | publishes that add to memory streams are refused |
 //! | [`Use::Caches`] | what all others leave of 7/8, at least 1/16 | they shrink (`server/persistence/cache_size.rs`) |
 //! | what no figure covers | 3/4; down to 1/4 beside memory streams | consumers hold fewer messages, and [the largest accounts](Budget::has_room_for_account) get no new subjects, message ids and streams; 1/8 later no consumers and subscriptions |
 //!
@@ -59,12 +60,14 @@ pub(crate) enum Use {
     Unflushed,
     /// Atomic batches that are not complete, and batch gets that wait for their clients.
     Batches,
+    /// Messages that streams in memory have removed, and batch gets, backups or transfers still have to send.
+    Held,
     /// Messages of streams and channels in memory.
     Streams,
     Caches,
 }
 
-const USES: [Use; 5] = [Use::Connections, Use::Unflushed, Use::Batches, Use::Streams, Use::Caches];
+const USES: [Use; 6] = [Use::Connections, Use::Unflushed, Use::Batches, Use::Held, Use::Streams, Use::Caches];
 
 /// Bytes by use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -158,7 +161,11 @@ impl Budget {
 
     /// What cannot be given back at will.
     fn committed(&self) -> usize {
-        [Use::Connections, Use::Unflushed, Use::Batches, Use::Streams].map(|used_for| self.used(used_for)).iter().sum()
+        self.used(Use::Connections) + self.committed_to_messages()
+    }
+
+    fn committed_to_messages(&self) -> usize {
+        [Use::Unflushed, Use::Batches, Use::Held, Use::Streams].map(|used_for| self.used(used_for)).iter().sum()
     }
 
     /// What is shared out. The rest is for what is on its way while limits take effect.
@@ -180,10 +187,15 @@ impl Budget {
         self.used(Use::Batches) < self.limit / 4 && !self.is_exhausted()
     }
 
+    /// Whether a further reader may hold messages. Atomic batches do not suffer for those: one backup may hold a whole stream.
+    pub(crate) fn has_room_for_holds(&self) -> bool {
+        self.used(Use::Batches) + self.used(Use::Held) < self.limit / 4 && !self.is_exhausted()
+    }
+
     pub(crate) fn has_room_for_streams(&self) -> bool {
         let streams = self.used(Use::Streams);
         // They stop short of the limit, so that full ones leave indexes and consumers room to grow.
-        let left = self.target().saturating_sub(self.unaccounted.load(Relaxed));
+        let left = self.target().saturating_sub(self.unaccounted.load(Relaxed) + self.used(Use::Held));
         streams < left.clamp(self.limit / 8, self.limit / 4 * 3) && !self.is_exhausted()
     }
 
@@ -211,8 +223,7 @@ impl Budget {
     }
 
     fn room_for_connections(&self) -> usize {
-        let others = self.used(Use::Unflushed) + self.used(Use::Batches) + self.used(Use::Streams);
-        self.target().saturating_sub(others).max(self.limit / 8)
+        self.target().saturating_sub(self.committed_to_messages()).max(self.limit / 8)
     }
 
     /// Whether indexes may grow, and streams be made.

@@ -277,6 +277,54 @@ fn gets_whose_answers_would_not_fit_are_refused() {
     assert_eq!(server.get_json("/varz")["slow_consumers"], 0);
 }
 
+#[test]
+fn batch_gets_that_wait_keep_no_more_of_a_stream_in_memory_than_their_share() {
+    let (server, mut api, _config) = start(&[]);
+    api.expect("STREAM.CREATE.S", &json!({"name": "S", "storage": "memory", "max_msgs": 12, "allow_direct": true}));
+    lead_here(server.requester(), "S");
+    let (mut reader, request) = (server.requester(), r#"{"seq": 1, "batch": 12}"#);
+    reader.subscribe("slow", "1");
+    let mut replace_all = || (0..12).for_each(|_| assert_eq!(error_of(&api.ask("S", &"x".repeat(1_000_000))), 0));
+    for _ in 0..8 {
+        replace_all();
+        reader.send(format!("PUB $JS.API.DIRECT.GET.S slow {}\r\n{request}\r\n", request.len()));
+    }
+    replace_all();
+    wait_until("the messages that are left count", TIMEOUT, || used(&server, "batches") > 1_000_000);
+    assert!(used(&server, "batches") < LIMIT / 4, "{}", used(&server, "batches"));
+    drop(reader);
+    wait_until("they have gone with their reader", TIMEOUT, || used(&server, "batches") == 0);
+}
+
+#[test]
+fn what_a_backup_holds_keeps_out_other_large_backups_and_no_atomic_batch() {
+    let (server, mut api, _config) = start(&[]);
+    for name in ["S", "T", "U"] {
+        api.expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name, "storage": "memory", "allow_atomic": true}));
+        lead_here(server.requester(), name);
+    }
+    // Compression leaves enough of it to fill the window of a backup.
+    let text = String::from_iter(std::iter::repeat_with(fastrand::alphanumeric).take(1_000_000));
+    for (name, count) in [("S", 22), ("T", 2)] {
+        (0..count).for_each(|_| assert_eq!(error_of(&api.ask(name, &text)), 0));
+    }
+    let mut reader = server.requester();
+    reader.subscribe("slow", "1");
+    reader.fence();
+    let request = json!({"deliver_subject": "slow", "chunk_size": 1024, "window_size": 1024});
+    api.expect("STREAM.SNAPSHOT.S", &request);
+    api.expect("STREAM.PURGE.S", &Value::Null);
+    wait_until("the backup has the messages", TIMEOUT, || used(&server, "batches") > LIMIT / 4);
+    let refusal = api.ask("$JS.API.STREAM.SNAPSHOT.T", &request.to_string());
+    api.expect("STREAM.SNAPSHOT.U", &request);
+    assert!(refusal["error"]["description"].as_str().is_some_and(|it| it.contains("too many")), "{refusal}");
+    api.send_with("U", "", &["Nats-Batch-Id: b", "Nats-Batch-Sequence: 1"], "");
+    assert_eq!(
+        api.ask_with("U", &["Nats-Batch-Id: b", "Nats-Batch-Sequence: 2", "Nats-Batch-Commit: 1"], "")["seq"],
+        2
+    );
+}
+
 /// Long keys, so that few of them fill the memory.
 #[test]
 fn indexes_stop_growing_at_their_share_until_a_purge() {

@@ -34,6 +34,8 @@ use crate::storage::store::{Barrier, Got, Hold};
 pub(super) const ACKS: &[u8] = b"$JS.SNAPSHOT.ACK.";
 /// Snapshots of one log that may be under way.
 const BACKUPS_MAX: usize = 16;
+/// A stream in memory with at most one part in so many of the budget is backed up, whatever other tenants hold.
+const SMALL_STREAM_PARTS: usize = 64;
 const TOO_MANY: &str = "too many are under way";
 /// Messages that are packed in one turn.
 const SLICE: usize = 1024;
@@ -171,10 +173,12 @@ impl Home {
         };
         let BackupOptions { request, progress, positions, .. } = *options;
         let (last_seq, is_memory) = (state.last_seq, context.draft(of).config().is_memory());
-        let mut others = self.backups.by_number.values();
-        // A backup keeps what a stream in memory removes, and no limit counts that: so only one state of it is kept.
-        if others.len() >= BACKUPS_MAX || is_memory && others.any(|other| other.of == of && other.last_seq != last_seq)
-        {
+        let others = self.backups.by_number.values();
+        // A backup keeps what a stream in memory removes, and no quota counts that: so only one state of it is kept.
+        let has_other_state = others.clone().any(|other| other.of == of && other.last_seq != last_seq);
+        let budget = &context.server.budget;
+        let has_room = state.bytes <= (budget.limit() / SMALL_STREAM_PARTS) as u64 || budget.has_room_for_holds();
+        if others.len() >= BACKUPS_MAX || is_memory && (has_other_state || !has_room) {
             return self.agenda.answers.refuse(context, &requester, &ApiError::snapshot(TOO_MANY));
         }
         let (state, messages) = (entry.state(state), context.store.hold_after(of, 0).expect("the stream has a state"));

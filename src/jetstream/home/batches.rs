@@ -154,11 +154,15 @@ impl Batch {
         Lane::Batches(self.requester.account)
     }
 
-    /// The memory that it takes once its messages are held, about.
+    /// The memory that it takes once its messages are held, about, without those.
     pub(super) fn bytes(&self) -> usize {
-        let held =
-            self.found.held.as_ref().map_or(0, |(hold, left)| hold.memory_bytes() + *left as usize * size_of::<u64>());
+        let held = self.found.held.as_ref().map_or(0, |(_, left)| *left as usize * size_of::<u64>());
         2 * size_of::<Self>() + self.requester.reply.len() + held
+    }
+
+    /// What its messages take if they are in memory. The store counts them once their stream lets go of them.
+    pub(super) fn message_bytes(&self) -> usize {
+        self.found.held.as_ref().map_or(0, |(hold, _)| hold.memory_bytes())
     }
 
     pub(super) fn refuse(&self, context: &mut Context<'_>, line: &str) {

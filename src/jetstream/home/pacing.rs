@@ -49,6 +49,8 @@ pub(in crate::jetstream) struct Pacing {
 struct Queue {
     batches: VecDeque<(Box<Batch>, usize)>,
     bytes: usize,
+    /// See [`Batch::message_bytes`].
+    message_bytes: usize,
     /// The client is in [`Pacing::ready`], or a [`Task::SendBatch`] will put it there.
     is_scheduled: bool,
 }
@@ -176,10 +178,12 @@ impl Pacing {
         let budget = &context.server.budget;
         let (client, bytes) = (batch.client, batch.bytes());
         let queue = self.queues.entry(client).or_default();
-        let has_room = queue.bytes < QUEUE_BYTES_MAX.min(budget.limit() / 16) && budget.has_room_for_batches();
+        let has_room =
+            queue.bytes + queue.message_bytes < QUEUE_BYTES_MAX.min(budget.limit() / 16) && budget.has_room_for_holds();
         if !has_room && !queue.batches.is_empty() {
             return batch.refuse(context, "429 Too Many Requests");
         }
+        queue.message_bytes += batch.message_bytes();
         queue.batches.push_back((batch, bytes));
         queue.bytes += bytes;
         self.bytes += bytes;
@@ -232,6 +236,7 @@ impl Pacing {
             self.room = self.room.saturating_sub(context.out.bytes() - before);
             let queue = self.queues.get_mut(&client).expect("sending removes no queue");
             if has_ended {
+                queue.message_bytes -= batch.message_bytes();
                 queue.bytes -= bytes;
                 self.bytes -= bytes;
             } else {

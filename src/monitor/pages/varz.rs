@@ -256,7 +256,7 @@ pub(crate) fn memory_by_purpose(shards: &[ShardSnapshot], resident: u64) -> [(&'
     [
         ("connections", used[Use::Connections] as u64),
         ("unflushed", used[Use::Unflushed] as u64),
-        ("batches", used[Use::Batches] as u64),
+        ("batches", (used[Use::Batches] + used[Use::Held]) as u64),
         ("streams", used[Use::Streams] as u64),
         ("caches", used[Use::Caches] as u64),
         ("other", resident.saturating_sub(used.sum() as u64)),

@@ -227,6 +227,7 @@ impl Service for Persistence {
             figures[Use::Unflushed] += store.log().unflushed();
             figures[Use::Caches] += store.cache.figures().bytes + groups.cached_bytes();
             figures[Use::Streams] += store.streams.memory_bytes();
+            figures[Use::Held] += store.reads.held_bytes();
         }
         if let Some(jetstream) = &self.jetstream {
             jetstream.add_memory(&mut figures);

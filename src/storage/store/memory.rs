@@ -2,11 +2,13 @@
 //!
 //! Small neighbours share a *chunk*, which readers get as a run. A message that goes is overwritten and leaves a hole, so
 //! readers ask the stream which ones live, as with a run from the disk. A chunk is compacted when holes take a third of it,
-//! the oldest one later. One that a reader holds never changes: a copy takes its place.
+//! the oldest one later. One that a reader holds never changes: a copy takes its place. From then on it counts as
+//! memory of the readers, until the last of them is done with it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Range, RangeInclusive};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 
 use super::reads::cache::DecodedRun;
 use crate::storage::log::Message;
@@ -16,7 +18,7 @@ const CHUNK_BYTES_MAX: usize = 16 << 10;
 /// A larger message has a chunk to itself: compacting would cost more than sharing saves.
 const SMALL_BYTES_MAX: usize = 2 << 10;
 /// What a chunk takes beside the memory of its run, about: the run itself, allocations, and its place in the tree.
-const OVERHEAD_BYTES: usize = 208;
+const OVERHEAD_BYTES: usize = 216;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -34,6 +36,55 @@ struct Chunk {
     /// The memory of all messages of the run, and of those that have gone.
     used_bytes: usize,
     hole_bytes: usize,
+    /// Shared by the readers that hold the run.
+    loan: Weak<Loan>,
+}
+
+/// The memory that only readers keep from being freed, over all streams of a store.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LentBytes(Arc<AtomicUsize>);
+
+/// A run that readers hold.
+#[derive(Debug)]
+pub(super) struct Loan {
+    pub(super) run: Arc<DecodedRun>,
+    total: LentBytes,
+    /// Its part of `total`: nothing while its stream has the run too.
+    charged: AtomicUsize,
+}
+
+impl LentBytes {
+    pub(super) fn get(&self) -> usize {
+        self.0.load(Relaxed)
+    }
+
+    fn lend(&self, run: Arc<DecodedRun>) -> Arc<Loan> {
+        Arc::new(Loan { run, total: self.clone(), charged: AtomicUsize::new(0) })
+    }
+}
+
+impl Loan {
+    pub(super) fn bytes(&self) -> usize {
+        self.run.memory() + OVERHEAD_BYTES
+    }
+
+    fn charge(&self) {
+        self.total.0.fetch_add(self.bytes() - self.charged.swap(self.bytes(), Relaxed), Relaxed);
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.total.0.fetch_sub(*self.charged.get_mut(), Relaxed);
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        if let Some(loan) = self.loan.upgrade() {
+            loan.charge();
+        }
+    }
 }
 
 impl MemoryMessages {
@@ -66,24 +117,42 @@ impl MemoryMessages {
 
     /// The run with the message `seq`, or else the first one that goes on behind it.
     pub(super) fn first_from(&self, seq: u64) -> Option<&Arc<DecodedRun>> {
+        self.chunk_from(seq).map(|(_, chunk)| &chunk.run)
+    }
+
+    fn chunk_from(&self, seq: u64) -> Option<(&u64, &Chunk)> {
         let around = self.chunks.range(..=seq).next_back().filter(|(_, chunk)| chunk.run.last_seq >= seq);
-        around.or_else(|| self.chunks.range(seq..).next()).map(|(_, chunk)| &chunk.run)
+        around.or_else(|| self.chunks.range(seq..).next())
     }
 
     /// Runs for a reader to hold, with these ascending messages up to the one that reaches `bytes_max`. A few messages of a chunk
     /// are copied, as the reader would keep all their neighbours once one of those changes.
-    pub(super) fn hold(&self, seqs: impl Iterator<Item = u64>, mut bytes_max: u64) -> VecDeque<Arc<DecodedRun>> {
-        let (mut seqs, mut runs, mut wanted) = (seqs.peekable(), VecDeque::new(), Vec::new());
-        while let Some(run) = seqs.peek().and_then(|seq| self.first_from(*seq)).filter(|_| bytes_max > 0) {
+    pub(super) fn hold(
+        &mut self,
+        seqs: impl Iterator<Item = u64>,
+        mut bytes_max: u64,
+        lent: &LentBytes,
+    ) -> VecDeque<Arc<Loan>> {
+        let (mut seqs, mut loans) = (seqs.peekable(), VecDeque::new());
+        while let Some((&key, _)) = seqs.peek().and_then(|seq| self.chunk_from(*seq)).filter(|_| bytes_max > 0) {
+            let Chunk { run, loan: shared, .. } = self.chunks.get_mut(&key).expect("it was just found");
             let in_run = std::iter::from_fn(|| seqs.next_if(|seq| *seq <= run.last_seq));
-            wanted.clear();
-            wanted.extend(in_run.filter_map(|seq| Some(run.find(seq)?.0)));
+            let wanted = Vec::from_iter(in_run.filter_map(|seq| Some(run.find(seq)?.0)));
             let bytes = wanted.iter().map(|it| it.body_bytes() - it.reply.len()).sum::<usize>();
             bytes_max = bytes_max.saturating_sub(bytes as u64);
             let is_sparse = (1..run.memory() / 2).contains(&wanted.iter().map(DecodedRun::memory_of).sum::<usize>());
-            runs.push_back(if is_sparse { Arc::new(DecodedRun::in_memory(&wanted)) } else { Arc::clone(run) });
+            let loan = if is_sparse {
+                let copy = lent.lend(Arc::new(DecodedRun::in_memory(&wanted)));
+                copy.charge();
+                copy
+            } else {
+                let loan = shared.upgrade().unwrap_or_else(|| lent.lend(Arc::clone(run)));
+                *shared = Arc::downgrade(&loan);
+                loan
+            };
+            loans.push_back(loan);
         }
-        runs
+        loans
     }
 
     /// Returns the bytes that are freed.
@@ -112,7 +181,8 @@ impl MemoryMessages {
 impl Chunk {
     fn new(messages: &[Message<'_>]) -> Self {
         let (run, present) = (Arc::new(DecodedRun::in_memory(messages)), mask(0..messages.len()));
-        Self { run, present, used_bytes: messages.iter().map(DecodedRun::memory_of).sum(), hole_bytes: 0 }
+        let used_bytes = messages.iter().map(DecodedRun::memory_of).sum();
+        Self { run, present, used_bytes, hole_bytes: 0, loan: Weak::new() }
     }
 
     fn footprint(&self) -> usize {
@@ -232,11 +302,25 @@ mod tests {
     fn a_reader_holds_little_more_than_it_reads() {
         let (mut memory, mut total) = (MemoryMessages::default(), 0);
         (1..=10_000).for_each(|seq| memory.append(&[message(seq, &[1; 125])], &mut total));
-        let kib = |runs: VecDeque<Arc<DecodedRun>>| runs.iter().map(|run| run.memory()).sum::<usize>() >> 10;
-        let scattered = memory.hold((1..=10_000).step_by(100), u64::MAX);
-        assert!(scattered.iter().map(|run| run.first_seq).eq((1..=10_000).step_by(100)));
+        let kib = |loans: VecDeque<Arc<Loan>>| loans.iter().map(|loan| loan.run.memory()).sum::<usize>() >> 10;
+        let scattered = memory.hold((1..=10_000).step_by(100), u64::MAX, &LentBytes::default());
+        assert!(scattered.iter().map(|loan| loan.run.first_seq).eq((1..=10_000).step_by(100)));
         assert!(kib(scattered) < 25);
-        assert!(kib(memory.hold(1..=10_000, 10 << 10)) < 30);
+        assert!(kib(memory.hold(1..=10_000, 10 << 10, &LentBytes::default())) < 30);
+    }
+
+    #[test]
+    fn what_readers_hold_counts_once_from_when_the_stream_lets_go_of_it() {
+        let (mut memory, mut total, lent) = (MemoryMessages::default(), 0, LentBytes::default());
+        (1..=3).for_each(|seq| memory.append(&[message(seq, &[1; 5_000])], &mut total));
+        let [first, second] = [(); 2].map(|()| memory.hold(1..=3, u64::MAX, &lent));
+        assert_eq!(lent.get(), 0);
+        let freed = memory.remove(1..=1);
+        assert_eq!(lent.get(), freed);
+        drop((memory, first));
+        assert_eq!(lent.get(), total);
+        drop(second);
+        assert_eq!(lent.get(), 0);
     }
 
     #[test]

@@ -51,6 +51,7 @@ pub(crate) struct Reads {
     pub(crate) indexes: Indexes,
     /// The segments that readers hold.
     pub(super) leases: views::Leases,
+    lent: super::memory::LentBytes,
     pub(super) get_reads: views::GetReads,
 }
 
@@ -141,8 +142,9 @@ impl Wanted {
 
 impl Reads {
     pub(super) fn new(indexes: Indexes) -> Self {
-        let (in_flight, waiters, searches, salvages, failed_reads, missed, leases, get_reads) = Default::default();
-        Self { in_flight, waiters, searches, salvages, failed_reads, missed, indexes, leases, get_reads }
+        let (in_flight, waiters, searches, salvages, failed_reads, missed, leases, lent, get_reads) =
+            Default::default();
+        Self { in_flight, waiters, searches, salvages, failed_reads, missed, indexes, leases, lent, get_reads }
     }
 
     /// The read that is going to bring the byte at `position`.

@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use super::cache::DecodedRun;
 use super::{Fetched, Pattern, Reader, Reads};
 use crate::storage::log::{Message, Pending, Request, RequestId, SegmentNo, StreamId};
+use crate::storage::store::memory::Loan;
 use crate::storage::store::{Got, NotFound, ReadError, Store, Wake};
 use crate::storage::stream::{Durability, Extent, Lookup, State};
 
@@ -50,17 +51,18 @@ pub(crate) struct Hold {
     of: StreamId,
     extent: Extent,
     /// Of a stream in memory: the runs with the messages that are left.
-    memory: VecDeque<Arc<DecodedRun>>,
+    memory: VecDeque<Arc<Loan>>,
+    /// What those took in the beginning.
+    memory_bytes: usize,
     /// The run that the last message came from.
     near: Option<Arc<DecodedRun>>,
     lease: Arc<Lease>,
 }
 
 impl Hold {
-    /// The memory of the runs that it does not share with its stream.
+    /// The most memory that it can keep from being freed.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let own = self.memory.iter().filter(|run| Arc::strong_count(run) == 1);
-        own.map(|run| size_of::<DecodedRun>() + run.memory()).sum()
+        self.memory_bytes
     }
 }
 
@@ -234,10 +236,11 @@ impl Reader<'_> {
         segments: BTreeSet<SegmentNo>,
         bytes_max: u64,
     ) -> Option<Hold> {
-        let slot = self.streams.slot(of)?;
+        let slot = self.streams.slot_mut(of)?;
         let in_memory = slot.stream.config().is_memory().then(|| extent.seqs()).into_iter().flatten();
-        let memory = slot.memory.hold(in_memory, bytes_max);
-        Some(Hold { of, extent, memory, near: None, lease: self.reads.leases.take(segments) })
+        let memory = slot.memory.hold(in_memory, bytes_max, &self.reads.lent);
+        let memory_bytes = memory.iter().map(|loan| loan.bytes()).sum();
+        Some(Hold { of, extent, memory, memory_bytes, near: None, lease: self.reads.leases.take(segments) })
     }
 
     /// Hands the next message of a hold to `take`, as [`Store::get`] does. [`Got::Nothing`] at the end.
@@ -248,7 +251,7 @@ impl Reader<'_> {
         self.streams.slot(hold.of).ok_or(NotFound)?;
         let Some((seq, position)) = hold.extent.front() else { return Ok(Got::Nothing) };
         let near = hold.near.clone().filter(|run| run.find(seq).is_some());
-        let fetched = match near.or_else(|| hold.memory.pop_front()) {
+        let fetched = match near.or_else(|| hold.memory.pop_front().map(|loan| Arc::clone(&loan.run))) {
             Some(run) => Fetched::Run(run),
             None if hold.lease.is_revoked.load(Ordering::Relaxed) => return Ok(Got::Unreadable(ReadError::Evicted)),
             None => {
@@ -267,6 +270,11 @@ impl Reader<'_> {
 }
 
 impl Reads {
+    /// The memory of messages that streams in memory no longer have, and [holds](Hold) still do.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.lent.get()
+    }
+
     fn hand_over(&self, fetched: &Fetched, seq: u64, take: impl FnOnce(&Message<'_>)) -> Got {
         match fetched {
             Fetched::Run(run) => run.find(seq).map_or(Got::Unreadable(ReadError::Damaged(seq)), |(message, _)| {
