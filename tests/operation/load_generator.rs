@@ -24,6 +24,27 @@ fn the_publishes_that_fill_a_bucket_do_not_count_as_gets() {
     assert!(report["results"][0]["runs_a"][0]["figures"]["rate_per_s"].as_f64().unwrap() > 0.0, "{report:#}");
 }
 
+#[test]
+fn publishes_go_to_limited_streams_in_turn() {
+    let server = Server::builder().args(&["-js", "-sd", "data"]).start();
+    let mut witness = server.client();
+    witness.subscribe("$JS.API.STREAM.CREATE.*", "1");
+    witness.subscribe("bench.*", "2");
+    witness.fence();
+    let status = Command::new(env!("CARGO_BIN_EXE_leat-bench"))
+        .args("js pub --streams 2 --max-bytes 1KiB --sync -n 4 --quiet --url".split(' '))
+        .arg(server.url())
+        .output()
+        .map(|output| output.status);
+    assert!(status.unwrap().success());
+    for (creation, subject) in witness.next_msgs(2).iter().zip(["bench.0", "bench.1"]) {
+        let config: Value = serde_json::from_str(creation.text()).unwrap();
+        assert_eq!((&config["subjects"][0], &config["max_bytes"]), (&subject.into(), &1024.into()));
+    }
+    let subjects = Vec::from_iter(witness.next_msgs(4).into_iter().map(|message| message.subject));
+    assert_eq!(subjects, ["bench.0", "bench.1", "bench.0", "bench.1"]);
+}
+
 /// Runs `leat-bench handshakes` for a moment, or for longer where the machine has done no handshake meanwhile.
 fn handshakes(server: &Server, authority: &Authority) -> Output {
     let run = |duration: &str| {
