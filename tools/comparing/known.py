@@ -93,6 +93,8 @@ def lost_last_filter(case: Case) -> bool:
 def matched_twice(case: Case) -> bool:
     """When the message is removed, nats-server also takes it off twice."""
     subjects = {message.get("subject", "") for past in case.history for message in past.stored(case.stream).values()}
+    # An interest stream may have removed it within the step.
+    subjects |= {message.get("subject", "") for message in case.now.state.get(case.name, {}).get("pushed", [])}
     return any(sum(matches(pattern, subject) for pattern in case.now.filters(case.name)) > 1 for subject in subjects)
 
 
@@ -121,6 +123,16 @@ def exceeds_lowered_limit(case: Case) -> bool:
     consumers = (config for name, config in case.now.configs.items() if name.startswith(f"{case.stream}."))
     pending = (it.get("max_ack_pending", 0 if it.get("ack_policy") == "none" else MAX_ACK_PENDING) for it in consumers)
     return bool(limit) and any(most > limit for most in pending)
+
+
+def has_rolled_up_before_acks(case: Case) -> bool:
+    takes_all = any(
+        name.startswith(f"{case.stream}.") and config.get("ack_policy") == "all"
+        for past in case.history
+        if past.has_header("Nats-Rollup") and past.removed(case.stream)
+        for name, config in past.configs.items()
+    )
+    return takes_all and case.retention == "interest" and case.limits.get("num_replicas", 1) > 1
 
 
 def has_total_limit(case: Case) -> bool:
@@ -455,7 +467,7 @@ KNOWN = [
         "nats-server goes by the delivery that is acknowledged",
         r"/(ack_floor|delivered)/consumer_seq$",
         lambda case: (
-            case.step.verb == "ack"
+            (case.step.verb == "ack" or (case.after("ack") and case.after("CONSUMER.RESET") and case.leat_has_more()))
             and case.config.get("ack_policy") == "all"
             and (case.after_nak() or case.after("CONSUMER.RESET"))
         ),
@@ -601,6 +613,38 @@ KNOWN = [
         ),
     ),
     Known("keeps no message for a consumer that begins behind it", r"^state/\w/stored/\d+$", kept_before_a_start),
+    Known(
+        "its replicas of an interest stream may drop them",
+        r"^state/\w/messages$|/num_pending$",
+        lambda case: has_rolled_up_before_acks(case) and case.leat_has_more(),
+    ),
+    Known(
+        "forgets a NAK until the ack wait is over",
+        r"^answer/messages$",
+        # The message that is not given up still counts for `max_ack_pending`.
+        lambda case: case.after_purge() and case.may_have_given_up() and case.leat_has_more(),
+    ),
+    Known(
+        "when its leader moves to a new replica",
+        r"/config/inactive_threshold$",
+        lambda case: (
+            case.leat is None
+            and case.reference == case.limits.get("consumer_limits", {}).get("inactive_threshold")
+            and case.after("update", "num_replicas")
+        ),
+    ),
+    Known(
+        "stops a stream with a high `first_seq` for minutes",
+        NOT_PLAYED,
+        lambda case: case.limits.get("storage") == "memory" and case.step.body.get("up_to_seq", 0) > 1_000_000,
+        diverges=False,
+    ),
+    Known(
+        "deliveries may count messages of the old filters",
+        r"/pushed/\d+/num_pending$",
+        lambda case: case.step.verb == "CONSUMER.RESET" and case.has_new_filters() and not case.leat_has_more(),
+        diverges=False,
+    ),
 ]
 
 
