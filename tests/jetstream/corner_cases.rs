@@ -49,6 +49,30 @@ fn a_nak_of_what_came_before_a_reset_is_confirmed() {
 }
 
 #[test]
+fn progress_does_not_undo_a_nak() {
+    let mut worker = Worker::start(1, "limits");
+    worker.consumer("c", &json!({}));
+    worker.api.store("s.a", 1);
+    let subject = worker.fetch("c");
+    worker.reply(&subject, "-NAK");
+    worker.reply(&subject, "+WPI");
+    assert!(worker.pull("c", &json!({"batch": 1, "no_wait": true})).reply.is_some());
+}
+
+#[test]
+fn progress_keeps_a_message_that_a_crash_has_made_due() {
+    let mut worker = Worker::start(1, "limits");
+    worker.consumer("c", &json!({"ack_policy": "all"}));
+    worker.api.store("s.a", 1);
+    let subject = worker.fetch("c");
+    // Its confirmation says that the delivery is recorded.
+    worker.reply(&subject, "+WPI");
+    worker.restart(libc::SIGKILL);
+    worker.reply(&subject, "+WPI");
+    assert_eq!(worker.pull("c", &json!({"batch": 1, "no_wait": true})).reply, None);
+}
+
+#[test]
 fn an_acknowledgement_of_a_purged_message_is_confirmed_after_a_reset() {
     let mut worker = Worker::start(1, "limits");
     worker.consumer("c", &json!({}));

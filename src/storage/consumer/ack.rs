@@ -58,7 +58,7 @@ impl Consumer {
             self.ledger.wait(place, now.tick() + delay_ns);
             self.delays.insert(seq, Delay { since: now.time(), duration_ns: delay_ns });
             self.changes.delay_changed(seq);
-        } else if self.ledger.queue(place) {
+        } else if self.ledger.refuse(place) {
             self.enqueue(seq);
         }
         Reply::Done(touched)
@@ -76,6 +76,11 @@ impl Consumer {
         self.clear_delay(seq);
         self.ledger.wait(place, now + self.wait_ns(owner, touched.deliveries));
         Reply::Done(touched)
+    }
+
+    /// Whether a message is to come again at once because of a NAK.
+    pub(crate) fn is_refused(&self, seq: u64) -> bool {
+        self.ledger.find(seq).is_some_and(|place| self.ledger.get(place).is_refused())
     }
 
     /// A message is not to come again although it was not dealt with. [`Event::Terminated`] tells.

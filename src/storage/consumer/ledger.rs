@@ -45,7 +45,10 @@ const _: () = assert!(size_of::<PendingAck>() == 32);
 enum State {
     Hole,
     Waiting,
-    Queued,
+    /// `is_refused`: by a NAK, and not by a deadline or a crash.
+    Queued {
+        is_refused: bool,
+    },
 }
 
 impl PendingAck {
@@ -54,7 +57,11 @@ impl PendingAck {
     }
 
     pub(super) fn is_queued(&self) -> bool {
-        self.state == State::Queued
+        matches!(self.state, State::Queued { .. })
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.state == State::Queued { is_refused: true }
     }
 }
 
@@ -177,7 +184,7 @@ impl Ledger {
     /// Gives an entry a deadline; it is not queued any longer.
     pub(super) fn wait(&mut self, place: EntryIndex, deadline: Tick) {
         let entry = &mut self.entries[place];
-        if entry.state == State::Queued {
+        if entry.is_queued() {
             self.queued -= 1;
         }
         entry.state = State::Waiting;
@@ -188,13 +195,20 @@ impl Ledger {
     /// Marks an entry as queued. Returns false if it was.
     pub(super) fn queue(&mut self, place: EntryIndex) -> bool {
         let entry = &mut self.entries[place];
-        if entry.state == State::Queued {
+        if entry.is_queued() {
             return false;
         }
-        entry.state = State::Queued;
+        entry.state = State::Queued { is_refused: false };
         entry.deadline = NEVER;
         self.queued += 1;
         true
+    }
+
+    /// The same after a NAK.
+    pub(super) fn refuse(&mut self, place: EntryIndex) -> bool {
+        let is_new = self.queue(place);
+        self.entries[place].state = State::Queued { is_refused: true };
+        is_new
     }
 
     /// Takes an entry out. Places of other entries may change.
@@ -233,7 +247,7 @@ impl Ledger {
                 for entry in self.entries.range_mut(from..to).filter(|entry| entry.state == State::Waiting) {
                     if entry.deadline <= until {
                         due.push((entry.deadline, entry.seq));
-                        entry.state = State::Queued;
+                        entry.state = State::Queued { is_refused: false };
                         entry.deadline = NEVER;
                         self.queued += 1;
                     } else {
@@ -249,7 +263,7 @@ impl Ledger {
     /// Marks all entries as queued, whether they were or not, and tells their numbers in order.
     pub(super) fn queue_all(&mut self, mut queued: impl FnMut(u64)) {
         for entry in self.entries.iter_mut().filter(|entry| entry.state != State::Hole) {
-            entry.state = State::Queued;
+            entry.state = State::Queued { is_refused: false };
             entry.deadline = NEVER;
             queued(entry.seq);
         }
@@ -296,7 +310,7 @@ impl Ledger {
 
     fn hole(&mut self, place: EntryIndex) {
         let entry = &mut self.entries[place];
-        if entry.state == State::Queued {
+        if entry.is_queued() {
             self.queued -= 1;
         }
         entry.state = State::Hole;

@@ -116,6 +116,11 @@ impl ConsumerHandler<'_> {
             _ if is_former => Reply::Known,
             Verdict::Ack | Verdict::Next(_) => consumer.ack(now, seq),
             Verdict::Nak(delay) => consumer.nak(context.now, seq, delay),
+            // A worker's timer may fire just after its NAK, and must not undo that.
+            Verdict::Progress if consumer.is_refused(seq) => {
+                consumer.note_activity(now);
+                Reply::Known
+            }
             Verdict::Progress => consumer.progress(now, seq),
             Verdict::Term(_) => consumer.terminate(now, seq),
             Verdict::Unknown => Reply::Known,
