@@ -5,19 +5,17 @@
 //! links. They treat it as any copy of a request, and the answer comes back by its [address](crate::jetstream::reply_address).
 //! Publishes, pulls and deliveries stay in their part, as on nats-server.
 //!
-//! While the servers of an edge differ in their remotes, or another server dials it, a request may also arrive in its own account. Only
-//! then is it compared with those that have, and [the second copy dropped](RecentCopies): elsewhere an equal request is another one.
+//! A request may also arrive in its own account: see [`super::duplicates`].
 
 use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::expiring::Expiring;
+use super::duplicates::AccountPaths;
 use super::messages::{Hello, Message};
 use super::peers::Peers;
-use super::{Cluster, Fingerprint, HomeReport, MetaContext, report};
+use super::{Cluster, HomeReport, MetaContext, report};
 use crate::auth::AccountNo;
-use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -25,9 +23,8 @@ use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::{CATALOG, barred, place_key};
 use crate::jetstream::home::{Requester, post};
 use crate::jetstream::relay::{Passed, RelayMessage};
-use crate::jetstream::{Server, reply_address};
-use crate::shard::neighbours::replies::without_prefix;
-use crate::shard::service::{Outbox, Source};
+use crate::jetstream::reply_address;
+use crate::shard::service::{Interest, Outbox, Source};
 
 /// What an account may have in flight to one server. The meta group shares that link.
 const WINDOW_BYTES: usize = 64 << 10;
@@ -36,16 +33,6 @@ const REQUEST_QUEUE_BYTES: usize = 1 << 20;
 /// Large answers give way to a refusal while so much waits. At twice as much all are dropped.
 const ANSWER_QUEUE_BYTES: usize = 16 << 20;
 const LARGE_ANSWER_BYTES: usize = 16 << 10;
-/// How long the second copy of a request may take.
-const COPY_NS: i64 = 120_000_000_000;
-
-/// The leafnode connections in the configuration of a server.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LeafnodeLayout {
-    /// The accounts that have a remote.
-    pub(super) remotes: BTreeSet<String>,
-    pub(super) accepts_leafnodes: bool,
-}
 
 /// The messages of one account for one server.
 #[derive(Debug, Default)]
@@ -55,21 +42,27 @@ pub(super) struct BridgeQueue {
     unconfirmed_bytes: usize,
 }
 
-/// The requests that have come to a shard in their accounts, and those that were bridged.
-#[derive(Debug, Default)]
-pub(in crate::jetstream) struct RecentCopies([Expiring<()>; 2]);
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct BridgedRequest {
+    account: String,
+    subject: Vec<u8>,
+    reply: Vec<u8>,
+    cluster: String,
+    payload: String,
+    /// The sender cannot rule out that it also arrives in its own account.
+    may_be_copy: bool,
+}
+
+/// A request that waits for the next turn, since only that can look at the interest of other servers.
+#[derive(Debug)]
+pub(super) enum Crossing {
+    Outgoing { to: Vec<ServerId>, source: Source, carriers: Vec<AccountNo>, request: BridgedRequest },
+    Incoming { from: ServerId, request: BridgedRequest },
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum BridgeMessage {
-    Request {
-        account: String,
-        subject: Vec<u8>,
-        reply: Vec<u8>,
-        cluster: String,
-        payload: String,
-        /// The sender cannot rule out that it also arrives in its own account.
-        may_be_copy: bool,
-    },
+    Request(BridgedRequest),
     /// Back to who has sent one of the others, which has counted for so much.
     Received {
         account: String,
@@ -110,25 +103,13 @@ pub(in crate::jetstream) fn bridge_answer(
 }
 
 fn lacks_remote(server: &Hello, account: &str) -> bool {
-    server.record.is_observer && !server.leafnodes.remotes.contains(account)
+    server.record.is_observer && !server.remotes.contains(account)
 }
 
 /// Whether the messages of an account may not pass between this server and another.
 fn is_apart(peers: &Peers, other: ServerId, account: &str) -> bool {
     let Some((here, there)) = peers.hello(peers.me).zip(peers.hello(other)) else { return false };
     here.record.cluster != there.record.cluster && (lacks_remote(here, account) || lacks_remote(there, account))
-}
-
-/// Whether they are sure not to pass from one to the other. A message leaves an edge only by a remote of its own server, or a leafnode
-/// connection that the edge has accepted. One that is bridged to an edge may have come from there, by the remote of any server.
-fn is_isolated(peers: &Peers, from: ServerId, to: ServerId, account: &str) -> bool {
-    let Some((from, to)) = peers.hello(from).zip(peers.hello(to)) else { return false };
-    let any_beside = |server: &Hello, test: &dyn Fn(&LeafnodeLayout) -> bool| {
-        peers.hellos().any(|(_, it)| it.record.cluster == server.record.cluster && test(&it.leafnodes))
-    };
-    let dials = |server| any_beside(server, &|it| it.remotes.contains(account));
-    let may_dial = |far, edge| dials(far) && any_beside(edge, &|it| it.accepts_leafnodes);
-    lacks_remote(from, account) && !may_dial(to, from) || to.record.is_observer && !dials(to) && !may_dial(from, to)
 }
 
 /// The reply subject by which another server reaches the sender of a request that has come here.
@@ -144,34 +125,32 @@ pub(in crate::jetstream) fn is_bridged(request: Passed<'_>) -> bool {
 }
 
 /// The accounts in which a request travels. An imported one also does in that of its client.
-fn carriers<'a>(server: &'a Server, request: Passed<'_>) -> impl Iterator<Item = &'a str> + Clone + use<'a> {
-    let accounts = [Some(request.account), request.return_path().map(|path| path.account)];
-    accounts.into_iter().filter_map(|account| Some(&*server.accounts.get(account?)?.name))
+fn carriers(request: Passed<'_>) -> Vec<AccountNo> {
+    [request.account].into_iter().chain(request.return_path().map(|path| path.account)).collect()
 }
 
 impl BridgeMessage {
     fn bytes(&self) -> usize {
         // Both sides count alike, whatever their versions.
         128 + match self {
-            Self::Request { subject, reply, payload, .. } => subject.len() + reply.len() + payload.len(),
+            Self::Request(request) => request.subject.len() + request.reply.len() + request.payload.len(),
             Self::Answer { reply, answer, .. } => reply.len() + answer.len(),
             Self::Received { .. } => 0,
         }
     }
 }
 
-impl RecentCopies {
-    /// Notes a request, unless it has already come the other way. Returns whether it has.
-    pub(in crate::jetstream) fn is_second(&mut self, now: Tick, server: &Server, request: Passed<'_>) -> bool {
-        let plain = Passed { reply: without_prefix(reply_address::inbox(request.reply)), path: b"", ..request };
-        let Some(fingerprint) = Fingerprint::of_content(server, plain) else { return false };
-        self.0.iter_mut().for_each(|copies| _ = copies.expire(now, drop));
-        let way = usize::from(is_bridged(request));
-        let is_second = self.0[1 - way].take_latest(fingerprint).is_some();
-        if !is_second {
-            self.0[way].insert(now + COPY_NS, fingerprint, 0, ());
-        }
-        is_second
+impl BridgedRequest {
+    /// Gives it to the shard that takes such a request from a client.
+    fn relay(&self, context: &mut MetaContext<'_>, account: AccountNo) {
+        let Self { subject, reply, cluster, payload, .. } = self;
+        let Some(call) = Call::parse(subject) else { return };
+        let key = call.at_home_of().map(|stream| place_key(&context.server.options, &self.account, stream.as_bytes()));
+        let shard = key.map_or(CATALOG, |key| context.places.of_key(key).0);
+        let (cluster, payload) = (cluster.as_bytes(), payload.as_bytes());
+        let passed = Passed { account, subject, reply, path: b"", cluster, headers: b"", payload };
+        let request = if self.may_be_copy { RelayMessage::PossibleCopy(passed) } else { RelayMessage::Request(passed) };
+        context.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
     }
 }
 
@@ -217,8 +196,8 @@ impl Cluster {
         let may_bridge = !context.server.fences.is_route(source) && !context.server.membership.edges.is_empty();
         let account = &*accounts.get(passed.account).filter(|_| may_bridge)?.name;
         peers.hello(peers.me).filter(|own| !own.record.is_observer || lacks_remote(own, account))?;
-        let carriers = carriers(context.server, passed);
-        let is_cut_off = |id: &ServerId| carriers.clone().all(|it| is_apart(peers, *id, it));
+        let carriers = Vec::from_iter(carriers(passed).into_iter().filter_map(|it| accounts.get(it)));
+        let is_cut_off = |id: &ServerId| carriers.iter().all(|it| is_apart(peers, *id, &it.name));
         let stream = |name: Option<&str>| self.directory.find(account, name?);
         let (asked, updated) = match call {
             Call::UpdateStream(name) => (None, stream(Some(name))),
@@ -236,8 +215,9 @@ impl Cluster {
     /// Sends a request to other parts, unless it is refused.
     pub(super) fn bridge(
         &mut self,
-        context: &mut MetaContext<'_>,
+        context: &MetaContext<'_>,
         Targets { answerer, mut all }: Targets,
+        source: Source,
         requester: &Requester,
         passed: Passed<'_>,
     ) -> Result<(), ApiError> {
@@ -254,41 +234,53 @@ impl Cluster {
         all.retain(|id| self.peers.is_online(*id) && refusal(*id).is_none());
         let cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
         let cluster = cluster.unwrap_or(&context.server.membership.cluster_name);
-        let carriers = carriers(context.server, passed);
-        for to in all {
-            let request = BridgeMessage::Request {
-                account: account.clone(),
-                subject: passed.subject.to_vec(),
-                reply: reply_address::by_way_of(self.peers.boot, passed.reply),
-                cluster: cluster.to_owned(),
-                payload: String::from_utf8_lossy(passed.payload).into_owned(),
-                may_be_copy: !carriers.clone().all(|it| is_isolated(&self.peers, self.peers.me, to, it)),
-            };
-            self.peers.advance_queue(to, account.clone(), Some(request), 0, context.out);
-        }
+        let request = BridgedRequest {
+            account,
+            subject: passed.subject.to_vec(),
+            reply: reply_address::by_way_of(self.peers.boot, passed.reply),
+            cluster: cluster.to_owned(),
+            payload: String::from_utf8_lossy(passed.payload).into_owned(),
+            may_be_copy: false,
+        };
+        self.requests.crossings.push(Crossing::Outgoing { to: all, source, carriers: carriers(passed), request });
         Ok(())
     }
 
+    /// Passes on the requests that have reached either end of the bridge since the last turn.
+    pub(super) fn pass_crossings(&mut self, context: &mut MetaContext<'_>, interest: &mut dyn Interest) {
+        let mut paths = AccountPaths { server: context.server, interest };
+        for crossing in std::mem::take(&mut self.requests.crossings) {
+            match crossing {
+                Crossing::Outgoing { mut to, source, carriers, request } => {
+                    to.retain(|to| self.peers.is_online(*to));
+                    for to in to {
+                        let may_be_copy = carriers.iter().any(|it| paths.may_reach(&self.peers, *it, source, to));
+                        let message = BridgeMessage::Request(BridgedRequest { may_be_copy, ..request.clone() });
+                        self.peers.advance_queue(to, request.account.clone(), Some(message), 0, context.out);
+                    }
+                }
+                Crossing::Incoming { from, mut request } => {
+                    let Some(account) = context.server.accounts.number_of(&request.account) else { continue };
+                    // Each side is the first to know of its own new remote.
+                    request.may_be_copy |= !is_apart(&self.peers, from, &request.account)
+                        || self.peers.hello(from).is_some_and(|from| paths.is_linked(account, from));
+                    request.relay(context, account);
+                }
+            }
+        }
+    }
+
     pub(super) fn take_bridged(&mut self, context: &mut MetaContext<'_>, from: ServerId, message: BridgeMessage) {
-        if let BridgeMessage::Request { account, .. } | BridgeMessage::Answer { account, .. } = &message {
+        if let BridgeMessage::Request(BridgedRequest { account, .. }) | BridgeMessage::Answer { account, .. } = &message
+        {
             let received = BridgeMessage::Received { account: account.clone(), bytes: message.bytes() };
             self.peers.send(from, &Message::Bridge(received), context.out);
         }
         match message {
-            BridgeMessage::Request { account: name, subject, reply, cluster, payload, may_be_copy } => {
-                let call = Call::parse(&subject).filter(|_| self.peers.is_online(from));
-                let Some((account, call)) = context.server.accounts.number_of(&name).zip(call) else { return };
-                let key = call.at_home_of().map(|stream| place_key(&context.server.options, &name, stream.as_bytes()));
-                let shard = key.map_or(CATALOG, |key| context.places.of_key(key).0);
-                let [subject, reply, cluster, payload] = [&subject, &reply, cluster.as_bytes(), payload.as_bytes()];
-                let passed = Passed { account, subject, reply, path: b"", cluster, headers: b"", payload };
-                // Each side is the first to know of its own new remote.
-                let request = if may_be_copy || !is_isolated(&self.peers, from, self.peers.me, &name) {
-                    RelayMessage::PossibleCopy(passed)
-                } else {
-                    RelayMessage::Request(passed)
-                };
-                context.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
+            BridgeMessage::Request(request) => {
+                self.requests
+                    .crossings
+                    .extend(self.peers.is_online(from).then_some(Crossing::Incoming { from, request }));
             }
             BridgeMessage::Received { account, bytes } => {
                 self.peers.advance_queue(from, account, None, bytes, context.out);

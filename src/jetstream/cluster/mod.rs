@@ -31,7 +31,7 @@
 //! | `handovers.rs`, `pulls.rs`, `failovers.rs` | clients and their pull requests wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs`, `oversized.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs`, `held_deletions.rs` | who answers a request that no home here does |
-//! | `bridge.rs` | requests of an account for which an edge has no remote |
+//! | `bridge.rs`, `duplicates.rs` | requests of an account for which an edge has no remote |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
 //! | `requesters.rs`, `update_barriers.rs`, `expiring.rs` | what is matched with a request: the client for its audit, the barrier of an update |
 
@@ -45,6 +45,7 @@ mod confirmation;
 pub(super) mod definitions;
 mod deleted_copies;
 mod directory;
+mod duplicates;
 mod expiring;
 mod failovers;
 mod fences;
@@ -82,15 +83,15 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
-use self::bridge::BridgedAnswer;
-use self::bridge::LeafnodeLayout;
-pub(super) use self::bridge::{RecentCopies, bridge_answer, is_bridged};
+use self::bridge::{BridgedAnswer, Crossing};
+pub(super) use self::bridge::{bridge_answer, is_bridged};
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
 pub(crate) use self::confirmation::store_owner;
 pub(super) use self::deleted_copies::{NumberChange, StreamNumbers};
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamName, StreamRecord};
+pub(super) use self::duplicates::RecentCopies;
 use self::failovers::Failovers;
 pub(super) use self::fences::{Fence, FenceCount, Fences, Overdue, RouteProgress};
 use self::founding::{Founding, Standing};
@@ -289,7 +290,7 @@ struct Profile {
     /// The last one that was sent.
     hello: Option<Hello>,
     tags: Vec<String>,
-    leafnodes: LeafnodeLayout,
+    remotes: BTreeSet<String>,
     /// It has met the hub that it extends. That holds until a restart, or its last words could get it a vote.
     is_observer: bool,
     /// In the meta group, at the last turn.
@@ -322,6 +323,7 @@ struct ClientRequests {
     /// Of all servers.
     claims: Claims,
     delayed: Delayed,
+    crossings: Vec<Crossing>,
     failovers: Failovers,
     requesters: Requesters,
     update_copies: UpdateCopies,
@@ -393,10 +395,7 @@ impl Cluster {
             }
         }
         self.profile.tags = config.server_tags.clone();
-        self.profile.leafnodes = LeafnodeLayout {
-            remotes: config.accounts_with_remotes.clone(),
-            accepts_leafnodes: config.accepts_leafnodes,
-        };
+        self.profile.remotes = config.accounts_with_remotes.clone();
         switch_accounts(&mut self.profile.accounts, &switched);
         self.profile.untold_accounts.extend(switched.into_iter().filter(|_| self.profile.hello.is_some()));
         self.needs_review = true;
@@ -776,6 +775,7 @@ impl Cluster {
         if !self.is_active {
             return None;
         }
+        self.pass_crossings(context, interest);
         self.follow_directory(context);
         if !self.replicas.has_been_current() && self.is_current(context.now, context.log) {
             self.replicas.trust_fully(context, &self.peers, &self.directory);
@@ -862,7 +862,8 @@ impl Cluster {
     pub(super) fn goes_on(&self, log: &SharedLog) -> bool {
         let needs_review = self.needs_review && self.founding.standing(&log.store).is_some();
         let is_released = self.leader.as_ref().is_some_and(|leader| leader.draft.goes_on(&log.store));
-        self.is_active && (needs_review || is_released || self.meta.has_changes(log) || self.handovers.goes_on())
+        let has_work = self.meta.has_changes(log) || self.handovers.goes_on() || !self.requests.crossings.is_empty();
+        self.is_active && (needs_review || is_released || has_work)
     }
 
     /// Reads what the meta group has committed, and tells the homes.
@@ -1120,7 +1121,8 @@ impl Cluster {
             oversized: self.profile.oversized.own.clone(),
             is_leaving,
             has_left,
-            leafnodes: self.profile.leafnodes.clone(),
+            id: context.server.id.clone(),
+            remotes: self.profile.remotes.clone(),
             has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
             accounts: BTreeSet::new(),

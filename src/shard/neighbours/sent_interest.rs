@@ -16,13 +16,13 @@ use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::StreamImport;
 use crate::base::compact::First as _;
 use crate::base::server_id::name_hash;
+use crate::shard::Local;
 use crate::shard::connection::new_accounts::MENTION;
 use crate::shard::routing::account::remote::{JournalEntry, Journalled};
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::tally::{Key, Tally, join_key, split_key};
 use crate::shard::slots::ConnSlot;
-use crate::shard::{Config, Local};
 use crate::wire::cluster::{Dialect, Interest, LINE_BYTES_MAX, ModeSwitch};
 
 /// Begins the subject that a server wants from its leafnode connections in order to see whether that comes back.
@@ -134,7 +134,7 @@ impl Audience {
             self.count(None, &[ANSWER_PREFIX, &local.shared.answer_tag, b".>"].concat(), 1);
         }
         if let View::Leaf { .. } = self.view {
-            self.count(None, &local.config.loop_subject(&accounts[account].name), 1);
+            self.count(None, &loop_subject(&local.config.info.server_id, &accounts[account].name), 1);
             if local.config.gateway.is_some() {
                 self.count(None, &[replies::PREFIX, b">"].concat(), 1);
             }
@@ -386,12 +386,9 @@ impl Neighbours {
     }
 }
 
-impl Config {
-    /// The subject by which this server finds a loop of leafnode connections in an account.
-    pub(super) fn loop_subject(&self, account: &str) -> Vec<u8> {
-        let name = format!("{} {account}", self.info.server_id);
-        [LOOP_PREFIX, &name_hash::<22>(&name)].concat()
-    }
+/// The subject by which a server finds a loop of leafnode connections in an account.
+pub(crate) fn loop_subject(server_id: &str, account: &str) -> Vec<u8> {
+    [LOOP_PREFIX, &name_hash::<22>(&format!("{server_id} {account}"))].concat()
 }
 
 /// What has to be told to who knows the weights of `before`: new weights, then 0 for keys that have gone.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Interest;
+use super::{Interest, NextHop};
 use crate::auth::accounts::crossings::{Crossings, StreamCrossing};
 use crate::auth::{AccessTable, AccountNo};
 use crate::shard::links::siblings::topics_of;
-use crate::shard::neighbours::descriptor::Provenance;
+use crate::shard::neighbours::descriptor::{Provenance, Side};
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::Awaited;
 
@@ -58,6 +58,11 @@ impl Interest for Listeners<'_> {
                 let has = if stream.import.is_literal() { Self::has_any } else { Self::has_literal };
                 has(self, stream.to, &stream.carry(subject), group, &IMPORTED)
             })
+    }
+
+    fn next_hops(&mut self, account: AccountNo, subject: &[u8]) -> Vec<NextHop> {
+        let neighbours = self.accounts[account].neighbours_naming(subject);
+        neighbours.map(|it| NextHop { shard: it.shard, cid: it.address.id(), is_hub: it.side == Side::Hub }).collect()
     }
 }
 

@@ -229,6 +229,20 @@ pub trait Interest {
         let _ = group;
         self.is_wanted(account, subject)
     }
+
+    /// The connections on which other servers have asked for this very subject.
+    fn next_hops(&mut self, _account: AccountNo, _subject: &[u8]) -> Vec<NextHop> {
+        Vec::new()
+    }
+}
+
+/// A connection to another server.
+#[derive(Clone, Copy, Debug)]
+pub struct NextHop {
+    pub(crate) shard: u16,
+    pub(crate) cid: u64,
+    /// This server is a leafnode of that one.
+    pub(crate) is_hub: bool,
 }
 
 /// How a connection keeps up with the replies of a service.

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::{Account, Target, is_choosy};
 use crate::base::subject;
 use crate::shard::neighbours::delivery::Recipient;
-use crate::shard::neighbours::descriptor::{Holder, Provenance, Side, Stake};
+use crate::shard::neighbours::descriptor::{Holder, NeighbourDescriptor, Provenance, Side, Stake};
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
 use crate::shard::routing::tally::{join_key, split_key};
@@ -177,6 +177,16 @@ impl Account {
                 visit(holder, &join_key(pattern, queue), weight.into());
             }
         });
+    }
+
+    /// The other servers that have asked for this very subject outside of queue groups, whatever their permissions.
+    pub(crate) fn neighbours_naming(&mut self, subject: &[u8]) -> impl Iterator<Item = &NeighbourDescriptor> {
+        self.matches.clear();
+        self.index.literal_matches(subject, &mut self.matches);
+        self.matches.plain.iter().filter_map(|target| match target {
+            Target::Neighbour { holder, .. } => Some(&*self.holders[holder].0.descriptor),
+            Target::Sub(_) | Target::Sibling { .. } => None,
+        })
     }
 
     /// Whether a group has members on other servers to which `subject` may not go.
