@@ -111,16 +111,34 @@ impl<'a> Burst<'a> {
         shapes: &'a mut Shapes,
     ) -> Option<Self> {
         let (subject_end, line_max) = (lead.len() - 1, VERB.len() + limits.control_line_max + 2);
-        let subject = &lead[VERB.len()..subject_end];
-        let burst = Self::gather(buf, b"", shapes, |rest| {
-            rest.get(..lead.len()).filter(|start| is_same(start, lead))?;
-            let (size, line_bytes) = size_before(rest, lead.len(), b"\r\n")?;
-            let command = rest.get(..line_bytes + size + 2).filter(|command| command.ends_with(b"\r\n"))?;
-            let (argument_bytes, tail) = (line_bytes - subject_end, Tail::Joined(&command[subject_end..]));
-            let message = Message { subject, to: b"", reply_bytes: 0, header_bytes: 0, argument_bytes, tail };
-            (line_bytes <= line_max && size <= limits.payload_max).then_some((message, command.len()))
-        });
-        Some(Self { is_uniform: true, ..burst? })
+        let buf = &buf[..buf.len().min(BYTES_MAX)];
+        let (mut rest, mut payload_bytes) = (buf, 0);
+        while shapes.len() < MESSAGES_MAX
+            && rest.get(..lead.len()).is_some_and(|start| is_same(start, lead))
+            && let Some((size, line_bytes)) = size_before(rest, lead.len(), b"\r\n")
+            && line_bytes <= line_max
+            && size <= limits.payload_max
+        {
+            // Commands with the same line need no parsing.
+            let (line, bytes, mut count) = (&rest[..line_bytes], line_bytes + size + 2, 0);
+            while let Some((command, after)) = rest.split_at_checked(bytes)
+                && command.ends_with(b"\r\n")
+                && (count == 0 || is_same(&command[..line_bytes], line) && shapes.len() < MESSAGES_MAX)
+            {
+                let (subject, tail, arguments) =
+                    (subject_end - VERB.len(), bytes - subject_end, line_bytes - subject_end);
+                shapes.push([length(VERB.len()), length(subject), length(tail), length(arguments), [0; 2], [0; 2]]);
+                (rest, count) = (after, count + 1);
+            }
+            if count == 0 {
+                break;
+            }
+            payload_bytes += count * size;
+        }
+        let commands = &buf[..buf.len() - rest.len()];
+        let message_bytes = commands.len() - shapes.len() * VERB.len();
+        let totals = Totals { payload_bytes, message_bytes, ..Totals::default() };
+        (!shapes.is_empty()).then_some(Self { commands, shapes, to: b"", is_uniform: true, totals })
     }
 
     /// Number of its messages.
@@ -192,11 +210,19 @@ impl<'a> Burst<'a> {
         let common_bytes = common.len();
         common.extend_from_slice(&[0; 32]);
         let (common, mut rest) = (common.as_slice(), self.commands);
-        for &[before, subject, tail, .., headers] in self.shapes {
-            if !self.is_uniform {
-                push_verb(out, bytes_of(headers) != 0);
-                append_start::<64>(out, &rest[bytes_of(before)..], bytes_of(subject));
+        if self.is_uniform {
+            let [before, subject, ..] = self.shapes[0].map(bytes_of);
+            for &[_, _, tail, ..] in self.shapes {
+                append_start::<32>(out, common, common_bytes);
+                rest = &rest[before + subject..];
+                append_start::<64>(out, rest, bytes_of(tail));
+                rest = &rest[bytes_of(tail)..];
             }
+            return;
+        }
+        for &[before, subject, tail, .., headers] in self.shapes {
+            push_verb(out, bytes_of(headers) != 0);
+            append_start::<64>(out, &rest[bytes_of(before)..], bytes_of(subject));
             append_start::<32>(out, common, common_bytes);
             rest = &rest[bytes_of(before) + bytes_of(subject)..];
             append_start::<64>(out, rest, bytes_of(tail));
@@ -277,7 +303,7 @@ mod tests {
             "PUB a.bc 2\r\nxx\r\n",
             "PING\r\n",
         ];
-        prop_oneof![12 => (0..300_usize).prop_map(sound), 1 => proptest::sample::select(odd.to_vec()).prop_map(String::from)]
+        prop_oneof![12 => prop_oneof![Just(2), 0..300_usize].prop_map(sound), 1 => proptest::sample::select(odd.to_vec()).prop_map(String::from)]
             .prop_map(String::into_bytes)
     }
 
