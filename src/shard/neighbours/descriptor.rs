@@ -184,8 +184,8 @@ pub(crate) struct Provenance<'a> {
     pub(crate) is_imported: bool,
     /// Nobody outside of its queue groups is to get it.
     pub(crate) is_for_groups_only: bool,
-    /// Each server of the cluster has it, so a hub would get it from each.
-    pub(crate) is_on_each_server: bool,
+    /// It goes to no hub, which would get it more than once.
+    pub(crate) skips_hubs: bool,
     /// It may have been here before, see `rerouting`.
     pub(crate) is_routed_by_nats_server: bool,
 }
@@ -200,7 +200,7 @@ impl Provenance<'_> {
         reply_prefix: b"",
         is_imported: false,
         is_for_groups_only: false,
-        is_on_each_server: false,
+        skips_hubs: false,
         is_routed_by_nats_server: false,
     };
 
@@ -224,7 +224,7 @@ impl Provenance<'_> {
             return descriptor.side == Side::Spoke;
         }
         self.from.forwards_to(descriptor.side)
-            && !(self.is_on_each_server && descriptor.side == Side::Hub)
+            && !(self.skips_hubs && descriptor.side == Side::Hub)
             && (self.id != descriptor.address.id() || !descriptor.side.is_leaf())
             && (self.origin.is_empty() || self.origin != holder.origin() || broken(Rule::OriginIgnored))
     }

@@ -410,7 +410,7 @@ impl Shard {
             // A hub gives each server of the cluster its own copy, which goes neither to the others nor up again.
             let provenance = match *provenance {
                 Provenance { from: from @ Side::Hub, origin, .. } => {
-                    Provenance { from, origin, is_on_each_server: self.local.cluster.name.is_some(), ..Provenance::OWN }
+                    Provenance { from, origin, skips_hubs: self.local.cluster.name.is_some(), ..Provenance::OWN }
                 }
                 _ => Provenance::OWN,
             };
