@@ -187,6 +187,8 @@ pub struct Config {
     pub has_scoped_acks: bool,
     /// The accounts that this server connects to a hub.
     pub accounts_with_remotes: std::collections::BTreeSet<String>,
+    /// This server listens for leafnodes.
+    pub accepts_leafnodes: bool,
 }
 
 impl Config {
@@ -225,6 +227,7 @@ impl Config {
             prefers_local_members: options.prefers_local_members,
             has_scoped_acks: options.has_scoped_acks(),
             accounts_with_remotes: remotes.map(|remote| remote.account.clone()).collect(),
+            accepts_leafnodes: options.leafnodes.link.port.is_some(),
             websocket_info: None,
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
             budget: Arc::new(Budget::new(options.memory_limit())),

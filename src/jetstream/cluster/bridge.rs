@@ -34,6 +34,14 @@ const REQUEST_QUEUE_BYTES: usize = 1 << 20;
 const ANSWER_QUEUE_BYTES: usize = 16 << 20;
 const LARGE_ANSWER_BYTES: usize = 16 << 10;
 
+/// The leafnode connections in the configuration of a server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LeafnodeLayout {
+    /// The accounts that have a remote.
+    pub(super) remotes: BTreeSet<String>,
+    pub(super) accepts_leafnodes: bool,
+}
+
 /// The messages of one account for one server.
 #[derive(Debug, Default)]
 pub(super) struct BridgeQueue {
@@ -44,8 +52,8 @@ pub(super) struct BridgeQueue {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct BridgedRequest {
-    account: String,
-    subject: Vec<u8>,
+    pub(super) account: String,
+    pub(super) subject: Vec<u8>,
     reply: Vec<u8>,
     cluster: String,
     payload: String,
@@ -102,8 +110,8 @@ pub(in crate::jetstream) fn bridge_answer(
     report(out, HomeReport::Answer(BridgedAnswer { boot, account, reply, answer }));
 }
 
-fn lacks_remote(server: &Hello, account: &str) -> bool {
-    server.record.is_observer && !server.remotes.contains(account)
+pub(super) fn lacks_remote(server: &Hello, account: &str) -> bool {
+    server.record.is_observer && !server.leafnodes.remotes.contains(account)
 }
 
 /// Whether the messages of an account may not pass between this server and another.
@@ -248,13 +256,15 @@ impl Cluster {
 
     /// Passes on the requests that have reached either end of the bridge since the last turn.
     pub(super) fn pass_crossings(&mut self, context: &mut MetaContext<'_>, interest: &mut dyn Interest) {
-        let mut paths = AccountPaths { server: context.server, interest };
         for crossing in std::mem::take(&mut self.requests.crossings) {
             match crossing {
                 Crossing::Outgoing { mut to, source, carriers, request } => {
                     to.retain(|to| self.peers.is_online(*to));
                     for to in to {
-                        let may_be_copy = carriers.iter().any(|it| paths.may_reach(&self.peers, *it, source, to));
+                        let may_be_copy = carriers.iter().any(|account| {
+                            let paths = AccountPaths::new(context.server, &self.peers, interest, *account, &request);
+                            paths.is_none_or(|mut paths| paths.may_lead_to(to, source))
+                        });
                         let message = BridgeMessage::Request(BridgedRequest { may_be_copy, ..request.clone() });
                         self.peers.advance_queue(to, request.account.clone(), Some(message), 0, context.out);
                     }
@@ -263,7 +273,8 @@ impl Cluster {
                     let Some(account) = context.server.accounts.number_of(&request.account) else { continue };
                     // Each side is the first to know of its own new remote.
                     request.may_be_copy |= !is_apart(&self.peers, from, &request.account)
-                        || self.peers.hello(from).is_some_and(|from| paths.is_linked(account, from));
+                        || AccountPaths::new(context.server, &self.peers, interest, account, &request)
+                            .is_none_or(|mut paths| paths.may_come_from(from));
                     request.relay(context, account);
                 }
             }

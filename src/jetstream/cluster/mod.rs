@@ -83,7 +83,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
-use self::bridge::{BridgedAnswer, Crossing};
+use self::bridge::{BridgedAnswer, Crossing, LeafnodeLayout};
 pub(super) use self::bridge::{bridge_answer, is_bridged};
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
@@ -290,7 +290,7 @@ struct Profile {
     /// The last one that was sent.
     hello: Option<Hello>,
     tags: Vec<String>,
-    remotes: BTreeSet<String>,
+    leafnodes: LeafnodeLayout,
     /// It has met the hub that it extends. That holds until a restart, or its last words could get it a vote.
     is_observer: bool,
     /// In the meta group, at the last turn.
@@ -395,7 +395,10 @@ impl Cluster {
             }
         }
         self.profile.tags = config.server_tags.clone();
-        self.profile.remotes = config.accounts_with_remotes.clone();
+        self.profile.leafnodes = LeafnodeLayout {
+            remotes: config.accounts_with_remotes.clone(),
+            accepts_leafnodes: config.accepts_leafnodes,
+        };
         switch_accounts(&mut self.profile.accounts, &switched);
         self.profile.untold_accounts.extend(switched.into_iter().filter(|_| self.profile.hello.is_some()));
         self.needs_review = true;
@@ -1121,8 +1124,8 @@ impl Cluster {
             oversized: self.profile.oversized.own.clone(),
             is_leaving,
             has_left,
-            id: context.server.id.clone(),
-            remotes: self.profile.remotes.clone(),
+            id: Some(context.server.id.clone()),
+            leafnodes: self.profile.leafnodes.clone(),
             has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
             accounts: BTreeSet::new(),

@@ -168,6 +168,11 @@ fn line_of<'a>(account: &'a str, key: &'a [u8], weight: u32) -> Interest<'a> {
     Interest { origin, account: account.as_bytes(), subject, queue, weight }
 }
 
+/// Loop subjects are told first, since JetStream reads from them where the other interest leads.
+fn is_loop_key(key: &[u8]) -> bool {
+    split_key(key).1.is_some_and(|key| key.starts_with(LOOP_PREFIX))
+}
+
 fn write_if_it_fits(line: &Interest<'_>, text: &mut Vec<u8>, dialect: Dialect) {
     if line.line_bytes_max() <= LINE_BYTES_MAX {
         line.write(text, dialect);
@@ -290,7 +295,7 @@ impl Neighbours {
             changes.clear();
             audience.tally.take_changes(|change| changes.push(change));
             // Who replaces a subscription by a wider one misses nothing between the two.
-            changes.sort_by_key(|change| change.new == 0);
+            changes.sort_by_key(|change| (change.new == 0, !is_loop_key(&change.key)));
             for slot in &audience.members {
                 let neighbour = local.neighbour(*slot);
                 let lines = changes.iter().map(|change| line_of(&name, &change.key, change.new));
@@ -396,6 +401,7 @@ fn difference<'a>(before: Vec<(&'a [u8], u32)>, mut after: Vec<(&'a [u8], u32)>)
     let mut before: std::collections::BTreeMap<_, _> = before.into_iter().collect();
     sort_if_simulated(&mut after, |(key, _)| key);
     after.retain(|(key, weight)| before.remove(key) != Some(*weight));
+    after.sort_by_key(|(key, _)| !is_loop_key(key));
     after.extend(before.into_keys().map(|key| (key, 0)));
     after
 }

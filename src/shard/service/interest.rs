@@ -7,7 +7,7 @@ use super::{Interest, NextHop};
 use crate::auth::accounts::crossings::{Crossings, StreamCrossing};
 use crate::auth::{AccessTable, AccountNo};
 use crate::shard::links::siblings::topics_of;
-use crate::shard::neighbours::descriptor::{Provenance, Side};
+use crate::shard::neighbours::descriptor::{Holder, Provenance, Side};
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::Awaited;
 
@@ -60,9 +60,17 @@ impl Interest for Listeners<'_> {
             })
     }
 
-    fn next_hops(&mut self, account: AccountNo, subject: &[u8]) -> Vec<NextHop> {
-        let neighbours = self.accounts[account].neighbours_naming(subject);
-        neighbours.map(|it| NextHop { shard: it.shard, cid: it.address.id(), is_hub: it.side == Side::Hub }).collect()
+    fn next_hops(&mut self, account: AccountNo, named: &[u8], subjects: &[Vec<u8>]) -> Vec<NextHop> {
+        let account = &mut self.accounts[account];
+        let destinations = Vec::from_iter(subjects.iter().map(|subject| account.destinations(subject)));
+        let hop = |Holder { number, descriptor, .. }: &Holder| NextHop {
+            shard: descriptor.shard,
+            cid: descriptor.address.id(),
+            is_hub: descriptor.side == Side::Hub,
+            is_open: subjects.is_empty()
+                || destinations.iter().flat_map(|it| it.holders()).any(|it| it.number == *number),
+        };
+        account.holders_naming(named).map(hop).collect()
     }
 }
 

@@ -230,8 +230,8 @@ pub trait Interest {
         self.is_wanted(account, subject)
     }
 
-    /// The connections on which other servers have asked for this very subject.
-    fn next_hops(&mut self, _account: AccountNo, _subject: &[u8]) -> Vec<NextHop> {
+    /// The connections on which other servers have asked for the very subject `named`.
+    fn next_hops(&mut self, _account: AccountNo, _named: &[u8], _subjects: &[Vec<u8>]) -> Vec<NextHop> {
         Vec::new()
     }
 }
@@ -243,6 +243,8 @@ pub struct NextHop {
     pub(crate) cid: u64,
     /// This server is a leafnode of that one.
     pub(crate) is_hub: bool,
+    /// A message on one of the given subjects would take it, or none were given.
+    pub(crate) is_open: bool,
 }
 
 /// How a connection keeps up with the replies of a service.

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::{Account, Target, is_choosy};
 use crate::base::subject;
 use crate::shard::neighbours::delivery::Recipient;
-use crate::shard::neighbours::descriptor::{Holder, NeighbourDescriptor, Provenance, Side, Stake};
+use crate::shard::neighbours::descriptor::{Holder, Provenance, Side, Stake};
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
 use crate::shard::routing::tally::{join_key, split_key};
@@ -180,11 +180,11 @@ impl Account {
     }
 
     /// The other servers that have asked for this very subject outside of queue groups, whatever their permissions.
-    pub(crate) fn neighbours_naming(&mut self, subject: &[u8]) -> impl Iterator<Item = &NeighbourDescriptor> {
+    pub(crate) fn holders_naming(&mut self, subject: &[u8]) -> impl Iterator<Item = &Holder> {
         self.matches.clear();
         self.index.literal_matches(subject, &mut self.matches);
         self.matches.plain.iter().filter_map(|target| match target {
-            Target::Neighbour { holder, .. } => Some(&*self.holders[holder].0.descriptor),
+            Target::Neighbour { holder, .. } => Some(&*self.holders[holder].0),
             Target::Sub(_) | Target::Sibling { .. } => None,
         })
     }
