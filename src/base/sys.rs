@@ -147,6 +147,17 @@ pub(crate) fn lower_priority(niceness: i32) -> io::Result<()> {
     outcome(code.into()).map(drop)
 }
 
+/// Gives the calling thread the ordinary scheduling policy, if it has a real-time one.
+pub(crate) fn leave_real_time() -> io::Result<()> {
+    // SAFETY: sched_getscheduler takes no pointers; 0 names the calling thread.
+    if !matches!(unsafe { libc::sched_getscheduler(0) }, libc::SCHED_FIFO | libc::SCHED_RR) {
+        return Ok(());
+    }
+    // SAFETY: the parameters outlive the call.
+    let code = unsafe { libc::sched_setscheduler(0, libc::SCHED_OTHER, &libc::sched_param { sched_priority: 0 }) };
+    outcome(code.into()).map(drop)
+}
+
 /// Whether a seccomp filter judges the calls of this process. Also true if the kernel does not say.
 pub(crate) fn is_filtered() -> bool {
     // SAFETY: this command of prctl takes no pointers.

@@ -24,8 +24,11 @@ pub(crate) fn may_wait_precisely() -> bool {
 
 /// Lets other threads go before the calling one, by this niceness, unless that is forbidden (`setpriority`).
 pub(crate) fn lower_priority(niceness: i32) {
+    // Failures change nothing but the order of service. Under a real-time policy, which threads inherit, niceness counts for nothing.
+    if may_leave_real_time() {
+        let _ = sys::leave_real_time();
+    }
     if may_lower_priority() {
-        // Failure changes nothing but the order of service.
         let _ = sys::lower_priority(niceness);
     }
 }
@@ -33,7 +36,13 @@ pub(crate) fn lower_priority(niceness: i32) {
 /// The warning for what this process has to go without. Asks what the functions above need to know, which is fast while
 /// the process is small.
 pub(super) fn check(wants_pins: bool) -> Option<Problem> {
+    may_leave_real_time();
     warning(!wants_pins || may_pin(), may_lower_priority())
+}
+
+fn may_leave_real_time() -> bool {
+    static ANSWER: OnceLock<bool> = OnceLock::new();
+    *ANSWER.get_or_init(|| !sys::is_filtered() || sys::try_in_child(sys::leave_real_time).is_ok())
 }
 
 fn may_lower_priority() -> bool {
@@ -85,5 +94,18 @@ mod tests {
         let both = warning(false, false).unwrap();
         assert!(both.starts_with("a sandbox forbids sched_setaffinity and setpriority, "), "{both}");
         assert!(warning(true, false).unwrap().contains("allow setpriority (SystemCallFilter= "));
+    }
+
+    #[test]
+    fn a_thread_with_a_lower_priority_is_no_real_time_thread() {
+        let thread = std::fs::read_link("/proc/thread-self").unwrap();
+        let chrt =
+            |options: &[&str]| std::process::Command::new("chrt").args(options).args(thread.file_name()).output();
+        if !chrt(&["--rr", "--pid", "1"]).is_ok_and(|output| output.status.success()) {
+            crate::harness::skip("it needs chrt, and the right to a real-time policy");
+        }
+        lower_priority(1);
+        let shown = String::from_utf8(chrt(&["--pid"]).unwrap().stdout).unwrap();
+        assert!(shown.contains("SCHED_OTHER"), "{shown}");
     }
 }
