@@ -4,6 +4,7 @@ use roaring::RoaringTreemap;
 
 use super::index::subjects::{Subject, SubjectView};
 use super::*;
+use crate::base::subject::matches;
 use crate::base::work::STEP;
 
 /// Matching subjects after which a look-up with a pattern says "read".
@@ -66,6 +67,12 @@ impl Stream {
         let (from, last) = (from.max(self.first), self.last);
         if from > last {
             return Lookup::None;
+        }
+        // Each watcher that has caught up asks for the newest message, and would visit all its subjects for that.
+        if from == last
+            && let Some(subject) = self.subjects.of_recent(last)
+        {
+            return if matches(filter, subject) { self.locate(last) } else { Lookup::None };
         }
         // `sure` is the first that is known; something unknown may lie in `low..=high`.
         let (mut sure, mut low, mut high) = (u64::MAX, u64::MAX, 0);

@@ -194,6 +194,7 @@ impl Subjects {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn text(&self, id: SubjectId) -> &[u8] {
         self.texts.get(self.slots[id as usize].text)
     }
@@ -206,6 +207,12 @@ impl Subjects {
         let key = self.table.find(spread(hash), |key| key.hash == hash && is_same(self.texts.get(key.text), text))?;
         self.recent.set(key.id);
         Some(key.id)
+    }
+
+    /// The subject of a message, if that is the last one of the subject that was used last.
+    pub(crate) fn of_recent(&self, seq: u64) -> Option<&[u8]> {
+        let id = self.recent.get();
+        (id != FREE && self.slots[id as usize].last == seq).then(|| self.text(id))
     }
 
     /// Counts a message newer than all of its subject. The one that was last is known from now on too if `keep`.
