@@ -33,6 +33,14 @@ impl Stream {
         }
     }
 
+    /// These ids are about to be looked up or stored.
+    #[inline]
+    pub(crate) fn prefetch_ids(&self, ids: impl Iterator<Item = u128>) {
+        if let Some(dedup) = &self.dedup {
+            dedup.prefetch(ids);
+        }
+    }
+
     /// Lets go of what only removed messages have needed. Comes after the changes of a commit.
     pub(super) fn tidy(&mut self) {
         let Self { expiry, first, deleted, .. } = self;

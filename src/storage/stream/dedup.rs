@@ -18,6 +18,7 @@ use std::ops::RangeInclusive;
 
 use foldhash::fast::RandomState;
 use hashbrown::HashSet;
+use smallvec::SmallVec;
 
 use super::Flaw;
 use super::config::SEQ_MAX;
@@ -29,6 +30,10 @@ const BUCKETS: i64 = 32;
 /// Ids beyond which there are [`PARTS`] arrays instead of one.
 const SPREAD_AT: usize = 4096;
 const PARTS: usize = 256;
+/// Fewer ids stay in the processor's cache.
+const CACHED_IDS: u64 = if cfg!(test) { 4 } else { 16 << 10 };
+/// So many are [prefetched](Dedup::prefetch) at once.
+pub(crate) const PREFETCHED_IDS: usize = if cfg!(test) { 4 } else { 128 };
 /// Ids that are further behind a new one may be forgotten for it. So that is refused while any of them is in the window.
 pub(super) const DISTANCE_MAX: u64 = u32::MAX as u64 / 2;
 /// What a snapshot has in place of ids that it has announced, and that were forgotten before it came to them.
@@ -128,13 +133,21 @@ impl Dedup {
         (seq >= self.oldest_within(now, window)?).then_some(seq)
     }
 
-    /// Brings the places of ids into the processor's cache. Nothing depends on these loads, so their misses overlap.
+    /// Brings the places of ids into the processor's cache, with the entries that an insertion there usually shifts. Nothing depends on
+    /// these loads, so their misses overlap.
     pub(super) fn prefetch(&self, ids: impl Iterator<Item = u128>) {
-        let at_home = ids.map(|id| scramble(id, self.keys)).filter_map(|id| {
-            let part = self.parts.get(part_of(id, self.parts.len()))?;
-            part.entries.get(home(id, part.homes))
-        });
-        std::hint::black_box(at_home.fold(0, |all, entry| all | entry.offset));
+        if self.len < CACHED_IDS {
+            return;
+        }
+        // A loop of its own for the loads: the shorter it is, the more of them are in flight.
+        let places: SmallVec<[&[IdEntry; 7]; PREFETCHED_IDS]> = ids
+            .filter_map(|id| {
+                let id = scramble(id, self.keys);
+                let part = self.parts.get(part_of(id, self.parts.len()))?;
+                part.entries.get(home(id, part.homes)..)?.first_chunk()
+            })
+            .collect();
+        std::hint::black_box(places.iter().fold(0, |all, it| all | it[0].id[0] | it[3].id[1] | it[6].id[2]));
     }
 
     /// The ids of messages before this one have left the window.

@@ -72,6 +72,7 @@ use self::index::seqs::Seqs;
 use self::index::space::Space;
 use self::index::subjects::{Kept, SubjectId, Subjects};
 use dedup::Dedup;
+pub(crate) use dedup::PREFETCHED_IDS;
 use placing::Piece;
 
 use crate::base::clock::{Clock, Tick, Time};

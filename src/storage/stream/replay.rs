@@ -56,7 +56,9 @@ impl Stream {
     /// One message with the bytes of its record. It is [placed](Stream::placed) later.
     #[inline]
     pub(crate) fn replay_message(&mut self, message: &Message<'_>, record: u32, observer: &mut impl Observer) {
-        self.apply_early(message.seq.saturating_sub(1), observer);
+        if self.early.is_some() {
+            self.apply_early(message.seq.saturating_sub(1), observer);
+        }
         if message.seq > self.last {
             let subject = self.config.accounting.subject_of(message.subject);
             let stored = self.config.stored(&Message { subject, ..*message });

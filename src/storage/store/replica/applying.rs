@@ -19,7 +19,7 @@ use crate::storage::rules::{Rule, broken};
 use crate::storage::store::cleaning::Cleaner;
 use crate::storage::store::streams::Streams;
 use crate::storage::store::{Notice, Store, StreamSlot, Wake, decode_meta};
-use crate::storage::stream::{Config, Gone, Observer, Sizes, Stream};
+use crate::storage::stream::{Config, Gone, Observer, PREFETCHED_IDS, Sizes, Stream};
 
 /// No transfer brings a replica to this index.
 pub(super) const UNREACHABLE_INDEX: u64 = 1 << 62;
@@ -92,7 +92,13 @@ pub(super) fn replay_changes(stream: &mut Stream, body: &Body<'_>, observer: &mu
 }
 
 fn replay_messages(stream: &mut Stream, records: &mut Records<'_>, count: u32, observer: &mut impl Observer) {
-    for _ in 0..count {
+    let count = count as usize;
+    for done in 0..count {
+        if done % PREFETCHED_IDS == 0 && count - done > 1 {
+            stream.prefetch_ids(
+                records.clone().take(PREFETCHED_IDS.min(count - done)).map_while(|it| it.ok()?.message.id),
+            );
+        }
         let Some(Ok(record)) = records.next() else { return };
         stream.replay_message(&record.message, record.bytes, observer);
     }

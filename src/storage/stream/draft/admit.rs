@@ -75,9 +75,7 @@ impl Decider<'_> {
         recorder: &mut impl Recorder,
     ) -> Option<(usize, Pending)> {
         recorder.reserve(messages).ok()?;
-        if let Some(dedup) = &self.stream.dedup {
-            dedup.prefetch(messages.iter().filter_map(|message| message.id));
-        }
+        self.stream.prefetch_ids(messages.iter().filter_map(|message| message.id));
         let Config { max_messages, max_bytes, max_per_subject, .. } = *self.draft.config;
         let is_limited = max_messages.or(max_bytes).or(max_per_subject).is_some();
         // Removals have no reserved space, so a run ends early if they outgrow it.
@@ -222,7 +220,7 @@ impl Decider<'_> {
             return draft.queue.push(&Change::Skip { seq, time, id: message.id });
         }
         let stored = draft.config.stored(&message.record(seq, time));
-        draft.gathers.iter_mut().for_each(|gather| gather.follow(seq, message.subject));
+        draft.gathers.iter_mut().for_each(|gather| gather.follow(seq, stored.subject));
         draft.expectations.follow(seq, message.subject);
         if let Some(fronts) = &mut draft.fronts {
             fronts.follow(before, stored.subject, Kept { seq, size: stored.size, record: stored.size });
@@ -232,7 +230,7 @@ impl Decider<'_> {
         draft.queue.push_message(stored);
     }
 
-    /// Inlined, so that a run pays for no check that its messages cannot ask for.
+    /// Inlined, so that a run pays for no check that its messages cannot ask for. That holds while no call here is given all of `message`.
     #[inline(always)]
     fn check(
         &mut self,
@@ -291,7 +289,10 @@ impl Decider<'_> {
         if message.unwanted {
             return Ok(Passed::Store { size });
         }
-        if now.uncertainty_ns() > 0 && may_expire_early(now, message, config.max_age) {
+        if now.uncertainty_ns() > 0
+            && message.numbering == Numbering::Next
+            && may_expire_early(now, message.expires, config.max_age)
+        {
             return Err(RefusalReason::TimeUncertain);
         }
         if !self.stream.subjects.has_room() {
@@ -301,7 +302,7 @@ impl Decider<'_> {
             return Err(RefusalReason::Unsettled);
         }
         if config.refuses_when_full() {
-            self.check_room(message, size, ahead)?;
+            self.check_room(message.subject, message.rollup, size, ahead)?;
         }
         if self.draft.config.max_per_subject > Some(self.stream.grain.kept_per_subject)
             && self.is_subject_full(message.subject, ahead)
@@ -330,14 +331,20 @@ impl Decider<'_> {
     }
 
     /// The limits of a stream that discards new messages.
-    fn check_room(&mut self, message: &Inbound<'_>, size: u32, ahead: Option<&Ahead<'_>>) -> Result<(), RefusalReason> {
+    fn check_room(
+        &mut self,
+        subject: &[u8],
+        rollup: Rollup,
+        size: u32,
+        ahead: Option<&Ahead<'_>>,
+    ) -> Result<(), RefusalReason> {
         // One of the same subject gives way to it.
-        let replaces = self.is_subject_full(message.subject, ahead);
+        let replaces = self.is_subject_full(subject, ahead);
         let Draft { config, messages, bytes, owed, .. } = &*self.draft;
-        if replaces && !owed.is_empty() && self.subject(message.subject).is_some_and(|view| !view.is_listed()) {
+        if replaces && !owed.is_empty() && self.subject(subject).is_some_and(|view| !view.is_listed()) {
             return Err(RefusalReason::Unsettled);
         }
-        let is_barred = replaces && config.discard_new_per_subject && message.rollup == Rollup::Nothing;
+        let is_barred = replaces && config.discard_new_per_subject && rollup == Rollup::Nothing;
         // In a batch nats-server names the limits of the whole stream first.
         if is_barred && ahead.is_none() {
             return Err(RefusalReason::MaxPerSubject);
@@ -352,7 +359,7 @@ impl Decider<'_> {
             return Err(RefusalReason::MaxMessages);
         }
         if let Some(max) = config.max_bytes.map(|max| limit(max, *bytes)) {
-            let gone = replaced.1 + if replaces { self.oldest_size(message.subject) } else { 0 };
+            let gone = replaced.1 + if replaces { self.oldest_size(subject) } else { 0 };
             if bytes + more + u64::from(size) > max.saturating_add(gone) {
                 // Owed messages might make this wrong: then it is no answer yet.
                 return Err(if owed.is_empty() { RefusalReason::MaxBytes } else { RefusalReason::Unsettled });
@@ -483,7 +490,7 @@ impl Decider<'_> {
 
 /// Whether a message that gets its time here would lose more than a tenth of its life if the clock is behind.
 #[cold]
-fn may_expire_early(now: &Clock, message: &Inbound<'_>, max_age: Option<i64>) -> bool {
-    let mut lifetimes = message.expires.map(|time| time.saturating_sub(now.time())).into_iter().chain(max_age);
-    message.numbering == Numbering::Next && lifetimes.any(|lifetime| now.uncertainty_ns() > lifetime / 10)
+fn may_expire_early(now: &Clock, expires: Option<Time>, max_age: Option<i64>) -> bool {
+    let mut lifetimes = expires.map(|time| time.saturating_sub(now.time())).into_iter().chain(max_age);
+    lifetimes.any(|lifetime| now.uncertainty_ns() > lifetime / 10)
 }

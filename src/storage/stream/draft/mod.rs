@@ -167,7 +167,7 @@ impl Draft {
     #[inline]
     pub fn commit(&mut self, stream: &mut Stream, proof: Option<&Durable>, observer: &mut impl Observer) {
         let Self { queue, doomed, .. } = self;
-        queue.commit(proof, |change| {
+        queue.commit(stream, proof, |stream, change| {
             match change {
                 _ if doomed.is_empty() => {}
                 Change::Store(change::Stored { seq, .. }) if seq > stream.last + 1 => {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use crate::base::subject::is_same;
 use crate::storage::log::{Durable, Pending};
 use crate::storage::stream::change::{self, Change, Stored};
+use crate::storage::stream::{PREFETCHED_IDS, Stream};
 
 /// An idle queue keeps the memory of so many changes, and of so many bytes of subjects.
 const KEPT_CHANGES: usize = 4;
@@ -213,17 +214,29 @@ impl Queue {
 
     /// Takes out the changes of the entries that wait for nothing, or for what `proof` covers.
     #[inline]
-    pub(super) fn commit(&mut self, proof: Option<&Durable>, mut apply: impl FnMut(Change<&[u8]>)) {
+    pub(super) fn commit(
+        &mut self,
+        stream: &mut Stream,
+        proof: Option<&Durable>,
+        mut apply: impl FnMut(&mut Stream, Change<&[u8]>),
+    ) {
         let is_committed =
             |commit: &Commit| commit.after.is_none() || proof.is_some_and(|proof| proof.covers(commit.after));
         let count = self.commits.partition_point(is_committed);
         let Some(Commit { end, .. }) = self.commits.drain(..count).next_back() else { return };
         let (count, mut needed_from) = ((end - self.applied) as usize, self.texts_gone);
-        for change in self.changes.range(..count) {
-            apply(change.map(|text| {
-                needed_from = text.start;
-                self.text(*text)
-            }));
+        for start in (0..count).step_by(PREFETCHED_IDS) {
+            let changes = self.changes.range(start..count.min(start + PREFETCHED_IDS));
+            stream.prefetch_ids(
+                changes.clone().filter_map(|it| if let Change::Store(stored) = it { stored.id } else { None }),
+            );
+            for change in changes {
+                let change = change.map(|text| {
+                    needed_from = text.start;
+                    self.text(*text)
+                });
+                apply(stream, change);
+            }
         }
         self.changes.drain(..count);
         self.stores.drain(..self.stores.partition_point(|number| *number < end));
