@@ -15,6 +15,24 @@ pub(crate) fn find_blank(text: &[u8], at: usize) -> usize {
     find_below(text, at, 0, b'!')
 }
 
+/// How often `byte` stands in a text.
+#[inline(always)]
+pub(crate) fn count_byte(text: &[u8], byte: u8) -> usize {
+    const LOW_BITS: u64 = ONES * 0x7f;
+    let count = |word: &[u8; 8], skipped: usize| {
+        let word = u64::from_le_bytes(*word) ^ (ONES * u64::from(byte));
+        // Only a zero lacks its highest bit after this addition. The product adds up the marks.
+        let marks = (!(((word & LOW_BITS) + LOW_BITS) | word) >> 7) & ONES;
+        ((marks >> (8 * skipped)).wrapping_mul(ONES) >> 56) as usize
+    };
+    let (words, rest) = text.as_chunks();
+    let in_rest = match text.last_chunk() {
+        Some(last) if !rest.is_empty() => count(last, 8 - rest.len()),
+        _ => rest.iter().filter(|it| **it == byte).count(),
+    };
+    words.iter().fold(in_rest, |sum, word| sum + count(word, 0))
+}
+
 /// The first byte that is below `limit` when the bits of `flipped` are flipped.
 #[inline(always)]
 fn find_below(text: &[u8], mut at: usize, flipped: u8, limit: u8) -> usize {
@@ -52,6 +70,7 @@ mod tests {
             let at = rng.usize(..=text.len());
             let first = |is_it: fn(u8) -> bool| (at..text.len()).find(|at| is_it(text[*at])).unwrap_or(text.len());
             assert_eq!(find_byte(&text, at, b'.'), first(|byte| byte == b'.'), "{text:?} from {at}");
+            assert_eq!(count_byte(&text, b'.'), text.split(|byte| *byte == b'.').count() - 1, "{text:?}");
             assert_eq!(find_blank(&text, at), first(|byte| byte <= b' '), "{text:?} from {at}");
         }
     }

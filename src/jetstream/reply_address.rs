@@ -56,7 +56,7 @@ pub(super) fn send_copy<'a>(out: &mut Outbox, reply: &'a [u8], answer: &[u8]) ->
 }
 
 /// Serves the addresses. Returns the subject on which to publish the answer here, which is empty if there is none.
-#[inline]
+#[inline(always)]
 pub(super) fn destination<'a>(out: &mut Outbox, account: AccountNo, reply: &'a [u8], answer: &[u8]) -> &'a [u8] {
     let reply = send_copy(out, reply, answer);
     let Some((_, boot, rest)) = split(reply) else { return reply };

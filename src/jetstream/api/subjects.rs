@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 
 use crate::base::clock::Time;
+use crate::base::scan::count_byte;
 use crate::base::server_id::name_hash;
 use crate::base::subject::tokens;
 
@@ -336,7 +337,7 @@ impl<'a> AckSubject<'a> {
     pub(crate) fn seq_behind_consumer(rest: &[u8]) -> Option<u64> {
         let (_deliveries, rest) = split_number(rest)?;
         let (seq, rest) = split_number(rest)?;
-        (count_dots(rest) == 2).then_some(seq)
+        (count_byte(rest, b'.') == 2).then_some(seq)
     }
 
     /// The time of the message, from the same tokens.
@@ -390,14 +391,6 @@ fn split_number(text: &[u8]) -> Option<(u64, &[u8])> {
     }
     let rest = text[digits..].strip_prefix(b".")?;
     Some((if (1..=DIGITS_MAX).contains(&digits) { sum } else { number(&text[..digits])? }, rest))
-}
-
-/// Eight bytes at a time: `memchr` goes through so short a text byte by byte.
-#[inline]
-fn count_dots(text: &[u8]) -> usize {
-    let count = |bytes: &[u8]| usize::from(bytes.iter().map(|byte| u8::from(*byte == b'.')).sum::<u8>());
-    let (words, rest) = text.as_chunks::<8>();
-    words.iter().map(|word| count(word)).sum::<usize>() + count(rest)
 }
 
 /// A number of digits alone.

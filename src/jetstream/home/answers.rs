@@ -321,7 +321,13 @@ impl Answers {
 impl Head {
     #[inline]
     fn send(self, out: &mut Outbox, text: &[u8]) {
-        self.for_each(text, |letter, body| send(out, letter, body));
+        let Self::Acks(acks) = self else { return self.for_each(text, |letter, body| send(out, letter, body)) };
+        acks.for_each(text, |reply, ack| {
+            let to = reply_address::destination(out, acks.account, reply, ack);
+            if !to.is_empty() {
+                out.reply(acks.account, to, [ack]);
+            }
+        });
     }
 
     /// Visits its messages. Their bodies begin with the headers.

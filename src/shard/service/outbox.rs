@@ -262,7 +262,7 @@ impl Outbox {
     }
 
     /// Publishes a [reply](Letter::to) without headers, whose payload is the parts one behind the other.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn reply<const N: usize>(&mut self, account: AccountNo, to: &[u8], parts: [&[u8]; N]) {
         let payload_bytes = parts.iter().map(|part| part.len()).sum();
         self.push(&Letter { payload_bytes, ..Letter::to(account, to) }, None, |bytes| append_parts(bytes, parts));

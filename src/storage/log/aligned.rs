@@ -93,10 +93,10 @@ impl AlignedBuf {
     }
 
     /// Makes room for `more` bytes beyond the length.
+    #[inline]
     pub(crate) fn reserve(&mut self, more: usize) {
-        let blocks = (self.len + more).div_ceil(BLOCK_BYTES);
-        if blocks > self.blocks.len() {
-            self.grow(blocks);
+        if self.len + more > self.capacity() {
+            self.grow((self.len + more).div_ceil(BLOCK_BYTES));
         }
     }
 
@@ -119,6 +119,7 @@ impl AlignedBuf {
     }
 
     /// The `bytes` behind the length, made if need be: to be written to and then added with [`AlignedBuf::advance`].
+    #[inline]
     pub(super) fn spare(&mut self, bytes: usize) -> &mut [u8] {
         self.reserve(bytes);
         let start = self.len;
@@ -126,6 +127,7 @@ impl AlignedBuf {
     }
 
     /// Adds `bytes` that were written to [`AlignedBuf::spare`].
+    #[inline]
     pub(super) fn advance(&mut self, bytes: usize) {
         assert!(self.len + bytes <= self.capacity(), "{bytes} more than the buffer holds");
         self.len += bytes;

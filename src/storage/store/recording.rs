@@ -81,7 +81,7 @@ impl Recorder for StreamRecorder<'_> {
                 } else if messages.is_empty() && self.values.is_none() {
                     return Pending::NONE;
                 }
-                record_bytes.extend(messages.iter().map(|message| leader.message(message)));
+                messages.iter().for_each(|message| record_bytes.push(leader.message(message)));
                 if let Some(Control { kind, content, .. }) = self.values.take() {
                     leader.control(kind, content);
                 }

@@ -48,6 +48,12 @@ impl ReplyTemplate {
 /// Turns the digits of `old` into those of `new`. Returns `false`, with the digits spoilt, if their counts differ.
 #[inline(always)]
 fn patch(digits: &mut [u8], mut old: u64, mut new: u64) -> bool {
+    if let Some(last) = digits.last_mut()
+        && (new.checked_sub(old) == Some(1) && *last < b'9' || old.checked_sub(new) == Some(1) && *last > b'0')
+    {
+        *last = last.wrapping_add(new.wrapping_sub(old) as u8);
+        return true;
+    }
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (new % 10) as u8;
         (old, new) = (old / 10, new / 10);

@@ -37,7 +37,7 @@ impl Stem {
     #[inline(always)]
     pub(super) fn is_shared(self, subject: &[u8], other: &[u8]) -> bool {
         let mut at = usize::from(self.bytes);
-        if !other.get(..at).is_some_and(|start| is_same(start, self.text(subject))) {
+        if other.len() < at || !is_same(&other[..at], self.text(subject)) {
             return false;
         }
         for _ in 0..self.free_tokens {

@@ -62,8 +62,13 @@ pub(crate) fn encode(out: &mut AlignedBuf, before: Before, m: &Message<'_>, frag
     let body = subject.len() + m.reply.len() + m.headers.len() + m.payload.len();
     let room = out.spare(RECORD_HEAD_BYTES_MAX + body);
     let mut flags = 0;
-    let mut at = varint::put_at(room, 1, m.seq - before.seq);
-    at = varint::put_at(room, at, varint::fold(m.time.wrapping_sub(before.time)));
+    let (step, delay) = (m.seq - before.seq, m.time.wrapping_sub(before.time));
+    let mut at = if (step, delay) == (1, 0) {
+        copy(room, 1, &[1, 0])
+    } else {
+        let at = varint::put_at(room, 1, step);
+        varint::put_at(room, at, varint::fold(delay))
+    };
     if before.same_subject {
         flags |= SAME_SUBJECT;
     } else {

@@ -15,6 +15,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::base::subject::is_same;
 use crate::storage::log::format::record::{self, Before, Record, Records};
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::{AlignedBuf, Kind, Message};
@@ -202,7 +203,7 @@ impl BodyBuilder {
         if self.count == 0 {
             (self.first_seq, self.last_seq) = (message.seq, message.seq);
         }
-        let same_subject = self.count > 0 && self.messages[self.subject.clone()] == *message.subject;
+        let same_subject = self.count > 0 && is_same(&self.messages[self.subject.clone()], message.subject);
         let before = Before { seq: self.last_seq, time: self.last_time, same_subject };
         let bytes = record::encode(&mut self.messages, before, message, None);
         if !same_subject {
