@@ -4,14 +4,14 @@
 //! else several logs would count on the same bytes, use up their reserves, and could not even record a delete.
 //!
 //! The logs also add up their files, which tells how large the volume is for them, and whether they exceed their quota.
-//! And each tells its surplus, so that one shard can decide what has to fit into the log of another. The sum of their commits
-//! tells whether the volume has time for zeros.
+//! And each tells its surplus, so that one shard can decide what has to fit into the log of another.
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use super::ledger::footprint;
+use super::traffic::VolumeTraffic;
 
 /// A follower lets checkpoints grow by so many bytes beyond the room for that.
 const OVERDRAFT_BYTES: usize = 64 << 10;
@@ -32,8 +32,7 @@ pub struct FreeSpace {
     claimed: AtomicU64,
     /// Bytes of the files of all logs.
     used: AtomicU64,
-    /// The sum of the usual commits of the logs that are not idle.
-    commit_bytes: AtomicU64,
+    traffic: VolumeTraffic,
     surpluses: Mutex<Vec<Arc<Surplus>>>,
     /// The other file systems that have logs of the store.
     others: OnceLock<Vec<Weak<Self>>>,
@@ -51,7 +50,7 @@ impl Default for FreeSpace {
             bytes: AtomicU64::new(u64::MAX),
             claimed: AtomicU64::new(0),
             used: AtomicU64::new(0),
-            commit_bytes: AtomicU64::new(0),
+            traffic: VolumeTraffic::default(),
             surpluses: Mutex::default(),
             others: OnceLock::new(),
         }
@@ -109,11 +108,6 @@ impl FreeSpace {
         }
     }
 
-    /// Bytes of a usual commit of each log that is not idle, added up.
-    pub(super) fn commit_bytes(&self) -> u64 {
-        self.commit_bytes.load(Relaxed)
-    }
-
     /// Bytes that the files of all logs could have.
     pub(super) fn volume(&self) -> u64 {
         self.bytes.load(SeqCst).saturating_add(self.used.load(SeqCst))
@@ -138,8 +132,6 @@ pub(super) struct Claim {
     claimed: u64,
     /// Bytes that [`Claim::overdraw`] has let in since there was last room for them.
     overdraft: usize,
-    /// Its part of [`FreeSpace::commit_bytes`].
-    commit_bytes: u64,
 }
 
 impl Claim {
@@ -150,7 +142,6 @@ impl Claim {
     /// Joins the other logs of a file system.
     pub(super) fn join(&mut self, free_space: Arc<FreeSpace>) {
         assert_eq!(self.claimed, 0, "a claim cannot move");
-        self.set_commit_bytes(0);
         self.surplus = Arc::default();
         free_space.surpluses.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&self.surplus));
         self.free_space = free_space;
@@ -160,11 +151,8 @@ impl Claim {
         &self.free_space
     }
 
-    pub(super) fn set_commit_bytes(&mut self, bytes: u64) {
-        let change = bytes.wrapping_sub(std::mem::replace(&mut self.commit_bytes, bytes));
-        if change != 0 {
-            self.free_space.commit_bytes.fetch_add(change, Relaxed);
-        }
+    pub(super) fn traffic(&self) -> &VolumeTraffic {
+        &self.free_space.traffic
     }
 
     pub(super) fn room(&self) -> usize {

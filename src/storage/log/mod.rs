@@ -133,6 +133,7 @@ pub mod recovery;
 pub(crate) mod request;
 mod retired;
 pub mod segments;
+mod traffic;
 
 pub(crate) use self::checkpoint::Cutter;
 pub use self::format::batch::{

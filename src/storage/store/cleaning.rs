@@ -272,8 +272,10 @@ impl Cleaning<'_> {
             }
         };
         if work.is_optional || !self.reader.log.is_short_of_space() {
-            self.cleaner.not_before =
-                now.tick() + load.pause_ns(bytes, self.cleaner.bytes_per_second, work.is_optional);
+            let paused_until = now.tick() + load.pause_ns(bytes, self.cleaner.bytes_per_second, work.is_optional);
+            // A log that makes garbage has to keep up with it.
+            let charged = if work.is_optional || load == Load::Idle { bytes } else { 0 };
+            self.cleaner.not_before = self.reader.log.charge_background(now.tick(), charged).max(paused_until);
         }
         self.cleaner.work = (work.phase != Phase::Done).then_some(work);
     }

@@ -113,7 +113,7 @@ impl Scrub {
         };
         let step = pass.check.go_on(reader).map(|bytes| {
             let pause_ns = bytes as u64 * SECOND_NS as u64 / self.pace.bytes_per_second.max(1);
-            self.due = Some(now + pause_ns as i64);
+            self.due = Some(reader.log.charge_background(now, bytes).max(now + pause_ns as i64));
         });
         if pass.check.has_ended() {
             pass.check.end(reader.log, reader.repairs);

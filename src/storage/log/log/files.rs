@@ -1,7 +1,6 @@
 //! Files: the note of the newest segment, and files made ready ahead of need.
 
 use super::RETRY_NS;
-use super::written::WriteStatistics;
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::note::Note;
 use crate::storage::log::format::segment::StoreId;
@@ -9,6 +8,7 @@ use crate::storage::log::free_space::Claim;
 use crate::storage::log::ids::{LogId, SegmentNo};
 use crate::storage::log::request::{DiskFault, Outcome, Request, RequestId, RequestIds};
 use crate::storage::log::segments::Segments;
+use crate::storage::log::traffic::LogTraffic;
 
 /// Writes one note at a time, each of a later segment than the one on disk names.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl FilePreparer {
         now: &Clock,
         segments: &mut Segments,
         claim: &Claim,
-        statistics: &WriteStatistics,
+        traffic: &LogTraffic,
         ids: &mut RequestIds,
     ) -> Option<Request> {
         if segments.is_preparing() || self.prepare_at.is_some_and(|at| now.tick() < at) {
@@ -100,7 +100,7 @@ impl FilePreparer {
             id,
             slot: spare.slot,
             bytes: spare.bytes,
-            fill: is_old || statistics.is_zeroing_worthwhile(claim.free_space().commit_bytes()),
+            fill: is_old || traffic.is_zeroing_worthwhile(claim.traffic()),
         })
     }
 

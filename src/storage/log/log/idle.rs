@@ -73,6 +73,10 @@ impl Idleness {
         self.busy_until.is_some()
     }
 
+    pub(super) fn busy_until(&self) -> Option<Tick> {
+        self.busy_until
+    }
+
     /// While the log tidies up: the newest segment when it began to.
     pub(super) fn tidies_upto(&self) -> Option<SegmentNo> {
         self.tidying.map(|tidying| tidying.newest)

@@ -4,8 +4,8 @@
 //!
 //! What a turn appends goes to the *open* batch. [`Log::end_turn`] closes it and asks for one write and one flush of
 //! everything that is closed, unless a commit is in flight; then the next one starts as soon as that returns, with all
-//! that has come meanwhile. No timer delays a commit (but see [`Options::commit_delay_ns`]): under load the flush
-//! itself is what batches are collected for.
+//! that has come meanwhile. No timer delays a commit (but see [`Options::commit_delay_ns`] and [`super::traffic`]):
+//! under load the flush itself is what batches are collected for.
 //!
 //! # Failures
 //!
@@ -68,6 +68,7 @@ use super::ids::{BatchNo, LogId, Position, SegmentNo, Slot, StreamId};
 use super::request::{DiskFault, Outcome, Request, RequestId, RequestIds};
 use super::retired::RetiredSegments;
 use super::segments::{Segments, Sizes};
+use super::traffic::LogTraffic;
 use crate::base::clock::{Clock, Tick};
 
 /// How a log is to work.
@@ -146,6 +147,7 @@ pub struct Log {
     encoder: Encoder,
     pub(super) commits: Commits,
     statistics: WriteStatistics,
+    traffic: LogTraffic,
     pub(super) segments: Segments,
     pub(super) retired: RetiredSegments,
     pub(super) checkpoints: Checkpoints,
@@ -198,6 +200,7 @@ impl Log {
             encoder: Encoder::new(id, store),
             commits: Commits::new(tail, true, Footer::default()),
             statistics: WriteStatistics::default(),
+            traffic: LogTraffic::default(),
             segments,
             retired: RetiredSegments::default(),
             checkpoints: Checkpoints::default(),
@@ -275,7 +278,7 @@ impl Log {
 
     /// Joins the other logs of its file system, before anything is appended.
     pub(crate) fn share_free_space(&mut self, free_space: Arc<FreeSpace>) {
-        self.usage = Usage::default();
+        (self.usage, self.traffic) = Default::default();
         self.claim.join(free_space);
     }
 
@@ -294,8 +297,17 @@ impl Log {
     /// When [`Log::end_turn`] is to be called at the latest, whatever else happens.
     #[must_use]
     pub fn deadline(&self) -> Option<Tick> {
-        let commit = self.commits.deadline(&self.segments, self.batches.due(self.options.commit_delay_ns));
+        let commit = self.commits.deadline(&self.segments, self.open_batch_due());
         commit.into_iter().chain(self.preparer.deadline()).min()
+    }
+
+    fn open_batch_due(&self) -> Option<Tick> {
+        self.batches.due(self.options.commit_delay_ns).map(|due| due.max(self.traffic.pause_end()))
+    }
+
+    /// Counts bytes that were read or written although no publisher waits for that. Returns when more may follow.
+    pub(crate) fn charge_background(&self, now: Tick, bytes: usize) -> Tick {
+        self.claim.traffic().charge_background(now, bytes)
     }
 
     /// Asks for what is to be done now: the last step of a turn.
@@ -304,8 +316,8 @@ impl Log {
         self.hurry_retired(now);
         let Self { segments, request_ids: ids, .. } = self;
         requests.extend(self.note.ask(now, self.id, self.store, self.commits.tail().segment, segments, ids));
-        requests.extend(self.preparer.ask(now, segments, &self.claim, &self.statistics, ids));
-        requests.extend(self.start_commit(now));
+        requests.extend(self.preparer.ask(now, segments, &self.claim, &self.traffic, ids));
+        requests.extend(self.start_commit(now).inspect(|_| self.traffic.commit_begun(self.claim.traffic())));
         self.measure_room();
     }
 
@@ -313,8 +325,8 @@ impl Log {
         if !self.commits.may_start(now) {
             return None;
         }
+        let due = self.open_batch_due();
         let Self { batches, encoder, commits, segments, .. } = self;
-        let due = batches.due(self.options.commit_delay_ns);
         if due.is_some_and(|due| now.tick() >= due) {
             batches.close_open(encoder, commits, segments);
         }
@@ -383,6 +395,7 @@ impl Log {
             match outcome {
                 Outcome::Done => self.commit_flushed(now, events),
                 Outcome::Failed(fault) => {
+                    self.traffic.commit_failed(self.claim.traffic());
                     self.commits.failed(now, &mut self.batches, &mut self.segments);
                     self.commits.set_fault(Some(fault), events);
                 }
@@ -412,12 +425,13 @@ impl Log {
             self.commits.flushed(now, &mut self.batches, &self.encoder, &mut self.segments, &mut self.checkpoints);
         let saved = self.statistics.count_commit(bytes, &runs, took_ns);
         let is_idle = self.commits.mark_due().is_none();
-        self.claim.set_commit_bytes(if is_idle { 0 } else { self.statistics.commit_bytes });
+        self.traffic.commit_flushed(self.claim.traffic(), now.tick(), bytes, took_ns, is_idle);
         // What a start has to replay takes its time by the plain size.
         self.checkpoints.flushed(bytes + saved, &runs);
         let of_users = bytes_of_users(&runs);
         self.usage.wrote(of_users, bytes);
         self.idleness.wrote(now, of_users, bytes, &mut self.segments);
+        self.idleness.busy_until().into_iter().for_each(|until| self.claim.traffic().note_busy(until));
         let (proof, tail) = (self.commits.proof(), self.commits.tail_position());
         self.retired.recycle(&mut self.segments, proof, tail, self.checkpoints.floor(), events);
         let segments = || {

@@ -7,12 +7,6 @@ use crate::storage::log::ids::BLOCK_BYTES;
 const COMMIT_NS: i64 = 100_000;
 const BYTE_NS: i64 = 2;
 
-/// What a byte of zeros is taken to cost: twice its time on a volume of 125 MB/s, as zeros also hold up commits.
-const ZERO_NS: u64 = 16;
-/// On any disk, zeroing pays for commits below the first size, and does not from the second on.
-const BULK_BYTES_MIN: u64 = 16 << 10;
-const BULK_BYTES_MAX: u64 = 256 << 10;
-
 /// The upper bounds of the buckets of [`Written::commit_times`], in microseconds.
 pub const COMMIT_BOUNDS_US: [u64; 17] = [
     50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 2_000_000,
@@ -44,23 +38,11 @@ pub struct Written {
 
 #[derive(Debug, Default)]
 pub(super) struct WriteStatistics {
-    /// A moving average of commits.
-    pub(super) commit_bytes: u64,
-    /// The time of the fastest commit: what a flush costs on this disk when nothing is in its way.
-    fastest_ns: Option<u64>,
     pub(super) written: Written,
     pub(super) publishing_ns: i64,
 }
 
 impl WriteStatistics {
-    /// Whether to fill new files with zeros. That spares each commit an update of the file system's records, which takes
-    /// about a flush, and costs writing its bytes twice. The logs of a volume commit side by side, so they save that time together,
-    /// and pay for the `all_bytes` of one commit each.
-    pub(super) fn is_zeroing_worthwhile(&self, all_bytes: u64) -> bool {
-        self.commit_bytes < BULK_BYTES_MIN
-            || self.fastest_ns.is_none_or(|ns| all_bytes < (ns / ZERO_NS).min(BULK_BYTES_MAX))
-    }
-
     pub(super) fn count_cleaned(&mut self, reclaimed: u64) {
         self.written.cleaned_segments += 1;
         self.written.reclaimed += reclaimed;
@@ -68,8 +50,6 @@ impl WriteStatistics {
 
     /// Counts a commit of so many bytes that has taken so long. Returns the bytes that compression has saved in it.
     pub(super) fn count_commit(&mut self, bytes: u64, runs: &[PlacedRun], took_ns: i64) -> u64 {
-        self.commit_bytes = (7 * self.commit_bytes + bytes) / 8;
-        self.fastest_ns = Some(self.fastest_ns.unwrap_or(u64::MAX).min(took_ns.unsigned_abs()));
         let before = self.written;
         self.written.all += bytes;
         self.written.commits += 1;
@@ -92,28 +72,4 @@ impl WriteStatistics {
 pub(super) fn bytes_of_users(runs: &[PlacedRun]) -> u64 {
     let of_users = runs.iter().filter(|run| run.kind != Kind::Snapshot && run.moved_from.is_none());
     of_users.map(|run| u64::from(run.content_bytes)).sum::<u64>().next_multiple_of(BLOCK_BYTES as u64)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn zeroes(logs: u64, kib: u64, flush_us: i64) -> bool {
-        let mut statistics = WriteStatistics::default();
-        // Ever slower, as beside zeros.
-        (1..100).for_each(|nth| _ = statistics.count_commit(kib << 10, &[], nth * flush_us * 1000));
-        statistics.is_zeroing_worthwhile(logs * statistics.commit_bytes)
-    }
-
-    #[test]
-    fn the_slower_a_flush_the_larger_the_commits_that_files_are_zeroed_for() {
-        assert_eq!([8, 36, 300].map(|kib| zeroes(1, kib, 50)), [true, false, false]);
-        assert_eq!([8, 36, 300].map(|kib| zeroes(1, kib, 10_000)), [true, true, false]);
-    }
-
-    #[test]
-    fn the_more_logs_write_the_smaller_the_commits_that_files_are_zeroed_for() {
-        assert_eq!([8, 36].map(|kib| zeroes(2, kib, 2_000)), [true, true]);
-        assert_eq!([8, 36].map(|kib| zeroes(16, kib, 2_000)), [true, false]);
-    }
 }

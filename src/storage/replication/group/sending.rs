@@ -15,7 +15,8 @@
 //! the messages that have come since; so a follower catches up whenever it takes messages faster than they come.
 //!
 //! While the log's leaders propose entries in quick succession, a transfer is *paced*, so that their publishers keep most of
-//! the disk, the processor and the link. It still gains on them. One that a majority waits for is never paced.
+//! the disk, the processor and the link. It still gains on them. What it gains is also [background work](Log::charge_background) of the
+//! volume, which other logs may keep busy. One that a majority waits for is never paced.
 //!
 //! A new leader may need the follower for its first commit, so it does not wait for that. But it first applies what the
 //! follower knows to be committed, so that no transfer ends before an earlier one that was broken off.
@@ -26,6 +27,7 @@ use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
+use crate::storage::log::Log;
 use crate::storage::replication::message::{Body, Step};
 use crate::storage::replication::timing::{BUSY_NS, CHUNK_DELAY_NS, RETRY_NS, SILENCE_NS, SUCCESSION_NS, TRANSFER_NS};
 use crate::storage::store::{Chunk, EntryId, Outgoing};
@@ -62,6 +64,9 @@ struct Pace {
     ahead: u64,
     at: Tick,
     proposed: u64,
+    /// Bytes of new entries that it has not made up for, and when the volume has time for more.
+    credit: u64,
+    volume_due: Tick,
 }
 
 impl Pace {
@@ -70,9 +75,19 @@ impl Pace {
         let by_time = (now - self.at).unsigned_abs().saturating_mul(PACED_BYTES_PER_MS) / 1_000_000;
         let allowed = by_time + (load.bytes - self.proposed);
         let ahead = if now < load.until { self.ahead.saturating_sub(allowed) } else { 0 };
-        *self = Self { ahead, at: now, proposed: load.bytes };
+        let credit = (self.credit + (load.bytes - self.proposed)).min(AHEAD_BYTES_MAX);
+        *self = Self { ahead, at: now, proposed: load.bytes, credit, ..*self };
+        if now < self.volume_due && credit < AHEAD_BYTES_MAX / 2 {
+            return Some(self.volume_due);
+        }
         let excess = ahead.checked_sub(AHEAD_BYTES_MAX)?;
         Some(load.until.min(now + (1 + excess / PACED_BYTES_PER_MS) as i64 * 1_000_000))
+    }
+
+    fn sent(&mut self, now: Tick, bytes: u64, log: &Log) {
+        self.ahead += bytes;
+        self.volume_due = self.volume_due.max(log.charge_background(now, bytes.saturating_sub(self.credit) as usize));
+        self.credit = self.credit.saturating_sub(bytes);
     }
 }
 
@@ -111,7 +126,7 @@ enum Phase {
 
 impl Sending {
     fn new(now: Tick, phase: Phase) -> Self {
-        let pace = Pace { ahead: 0, at: now, proposed: 0 };
+        let pace = Pace { ahead: 0, at: now, proposed: 0, credit: 0, volume_due: now };
         Self { number: 0, phase, since: now, taken: 0, untaken: VecDeque::new(), window: 0, round_trip_ns: 0, pace }
     }
 
@@ -270,7 +285,7 @@ impl Group {
             }
             match outgoing.next_chunk(&mut cx.store.reader()) {
                 Chunk::Bytes(data) => {
-                    sending.pace.ahead += data.len() as u64;
+                    sending.pace.sent(cx.now, if is_paced { data.len() as u64 } else { 0 }, cx.store.log());
                     let number = sending.taken + sending.untaken.len() as u64;
                     sending.untaken.push_back((data.len() + CHUNK_WEIGHT, cx.now));
                     sending.since = cx.now;
