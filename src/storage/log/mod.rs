@@ -159,3 +159,4 @@ pub use log::{COMMIT_BOUNDS_US, Event, Full, Log, OpenSegment, Options, RecordBy
 pub(crate) use log::{Control, Entry};
 pub use message::Message;
 pub use request::{Answer, DiskFault, Format, IndexTask, Outcome, Request, RequestId};
+pub(crate) use traffic::Background;

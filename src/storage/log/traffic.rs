@@ -5,7 +5,7 @@
 //! measure their volume by their commits, and apply three rules:
 //!
 //! - While small commits queue at a slow volume, each log pauses between its own. Its records then wait in a batch that can still grow.
-//! - While any log is busy, background work shares one rate, which is the lower the longer a flush takes.
+//! - While any log is busy, all [work of one kind](Background) shares one rate, which is the lower the longer a flush takes.
 //! - New files are filled with zeros only where that saves more than it costs.
 //!
 //! All figures are hints, so their updates may race.
@@ -23,8 +23,9 @@ const SMALL_BYTES: u64 = 128 << 10;
 const PARALLEL_COMMITS: u64 = 3;
 const PAUSE_NS_MAX: i64 = 20_000_000;
 
-/// Background work gets so many bytes in the time of a flush, which counts with at most 2.5 ms: that is 20 MB/s.
-const BACKGROUND_BYTES: i64 = 50_000;
+/// Background work gets so many bytes in the time of a flush, which counts with at most 2.5 ms: that is 50 and 20 MB/s.
+const TRANSFER_BYTES: i64 = 125_000;
+const UPKEEP_BYTES: i64 = 50_000;
 const BACKGROUND_FLUSH_NS_MAX: i64 = 2_500_000;
 /// However many logs share that, none waits longer for its next step.
 const BACKGROUND_WAIT_NS_MAX: i64 = 500_000_000;
@@ -34,6 +35,15 @@ const ZERO_NS: u64 = 16;
 /// On any disk, zeroing pays for commits below the first size, and does not from the second on.
 const BULK_BYTES_MIN: u64 = 16 << 10;
 const BULK_BYTES_MAX: u64 = 256 << 10;
+
+/// Work for which no publisher waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Background {
+    /// A stream lacks a replica meanwhile, so this has a rate of its own, and upkeep waits for it.
+    Transfer,
+    /// Scrubs, and cleaning that can wait.
+    Upkeep,
+}
 
 /// What the logs of a volume know together.
 #[derive(Debug, Default)]
@@ -47,9 +57,10 @@ pub(super) struct VolumeTraffic {
     in_flight: AtomicU64,
     /// The sum of the usual commits of the logs that are not idle.
     commit_bytes: AtomicU64,
-    /// Until when some log is busy, and up to when background work has used its rate, as [`Tick::nanos`].
+    /// Until when some log is busy, and up to when each kind of background work has used its rate, as [`Tick::nanos`].
     busy_until: AtomicU64,
-    background_until: AtomicU64,
+    transfers_until: AtomicU64,
+    upkeep_until: AtomicU64,
 }
 
 /// One log's part in that.
@@ -72,15 +83,19 @@ impl VolumeTraffic {
     }
 
     /// Counts a step of background work that has read or written so many bytes. Returns when the next may follow.
-    pub(super) fn charge_background(&self, now: Tick, bytes: usize) -> Tick {
+    pub(super) fn charge_background(&self, now: Tick, work: Background, bytes: usize) -> Tick {
         if bytes == 0 || self.busy_until.load(Relaxed) <= now.nanos() {
             return now;
         }
-        let cost_ns = bytes as i64 * self.flush_ns.load(Relaxed).min(BACKGROUND_FLUSH_NS_MAX) / BACKGROUND_BYTES;
-        let used_until = Tick::from_nanos(self.background_until.load(Relaxed)).max(now);
-        let due = (used_until + cost_ns).min(now + BACKGROUND_WAIT_NS_MAX);
-        self.background_until.store(due.nanos(), Relaxed);
-        due
+        let per_flush = if work == Background::Transfer { TRANSFER_BYTES } else { UPKEEP_BYTES };
+        let cost_ns = bytes as i64 * self.flush_ns.load(Relaxed).min(BACKGROUND_FLUSH_NS_MAX) / per_flush;
+        let advance = |until: &AtomicU64| {
+            let due = (Tick::from_nanos(until.load(Relaxed)).max(now) + cost_ns).min(now + BACKGROUND_WAIT_NS_MAX);
+            until.store(due.nanos(), Relaxed);
+            due
+        };
+        let upkeep_due = advance(&self.upkeep_until);
+        if work == Background::Transfer { advance(&self.transfers_until) } else { upkeep_due }
     }
 }
 
@@ -122,8 +137,9 @@ impl LogTraffic {
             volume.commit_bytes.fetch_add(change, Relaxed);
         }
         let ahead = self.leave(volume).filter(|_| bytes <= SMALL_BYTES);
-        self.pause_ns = ahead.map_or(self.pause_ns / 2, |ahead| self.next_pause_ns(volume, ahead, took_ns));
-        self.pause_end = (self.pause_ns > 0 && !is_idle).then(|| now + self.pause_ns);
+        let pause_ns = ahead.map_or(self.pause_ns / 2, |ahead| self.next_pause_ns(volume, ahead, took_ns));
+        self.pause_ns = if is_idle { 0 } else { pause_ns };
+        self.pause_end = (self.pause_ns > 0).then(|| now + self.pause_ns);
     }
 
     /// The pause grows while most commits queue, and shrinks otherwise. So it vanishes where few logs write, and on a volume that
@@ -196,10 +212,15 @@ mod tests {
     fn background_work_shares_one_rate_while_a_log_is_busy() {
         let (volume, now) = (VolumeTraffic::default(), Tick::new(MS));
         LogTraffic::default().commit_flushed(&volume, now, 4096, 2 * MS, false);
-        let wait_ms = |now, bytes| (volume.charge_background(now, bytes) - now) / MS;
+        let wait_ms = |now, bytes| (volume.charge_background(now, Background::Upkeep, bytes) - now) / MS;
         assert_eq!(wait_ms(now, 250_000), 0);
         volume.note_busy(now + 100 * MS);
         assert_eq!([250_000, 250_000, 0, 1 << 30].map(|bytes| wait_ms(now, bytes)), [10, 20, 0, 500]);
+        assert_eq!(
+            volume.charge_background(now, Background::Transfer, 250_000),
+            now + 4 * MS,
+            "it waits for no upkeep"
+        );
         assert_eq!(wait_ms(now + 100 * MS, 250_000), 0);
     }
 

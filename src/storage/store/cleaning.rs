@@ -31,7 +31,7 @@ use super::streams::Streams;
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::clean::Candidate;
 use crate::storage::log::format::codec::Compressor;
-use crate::storage::log::{Durable, Log, Outcome, Pending, PlacedRun, RequestId, SegmentNo, StreamId};
+use crate::storage::log::{Background, Durable, Log, Outcome, Pending, PlacedRun, RequestId, SegmentNo, StreamId};
 
 /// Segments without messages that one turn retires while the disk is full.
 const RETIRED_AT_ONCE: usize = 16;
@@ -274,8 +274,9 @@ impl Cleaning<'_> {
         if work.is_optional || !self.reader.log.is_short_of_space() {
             let paused_until = now.tick() + load.pause_ns(bytes, self.cleaner.bytes_per_second, work.is_optional);
             // A log that makes garbage has to keep up with it.
-            let charged = if work.is_optional || load == Load::Idle { bytes } else { 0 };
-            self.cleaner.not_before = self.reader.log.charge_background(now.tick(), charged).max(paused_until);
+            let yields = work.is_optional || load == Load::Idle && self.reader.log.can_cleaning_wait(work.segment);
+            let due = self.reader.log.charge_background(now.tick(), Background::Upkeep, if yields { bytes } else { 0 });
+            self.cleaner.not_before = due.max(paused_until);
         }
         self.cleaner.work = (work.phase != Phase::Done).then_some(work);
     }

@@ -22,7 +22,7 @@ use super::replica::repair::Repairs;
 use super::streams::Streams;
 use super::{FileOf, Notice, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
-use crate::storage::log::{Outcome, RequestId, SegmentNo, StreamId};
+use crate::storage::log::{Background, Outcome, RequestId, SegmentNo, StreamId};
 use crate::storage::stream::Stream;
 
 const SECOND_NS: i64 = 1_000_000_000;
@@ -113,7 +113,7 @@ impl Scrub {
         };
         let step = pass.check.go_on(reader).map(|bytes| {
             let pause_ns = bytes as u64 * SECOND_NS as u64 / self.pace.bytes_per_second.max(1);
-            self.due = Some(reader.log.charge_background(now, bytes).max(now + pause_ns as i64));
+            self.due = Some(reader.log.charge_background(now, Background::Upkeep, bytes).max(now + pause_ns as i64));
         });
         if pass.check.has_ended() {
             pass.check.end(reader.log, reader.repairs);

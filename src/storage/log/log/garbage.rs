@@ -207,6 +207,12 @@ impl Log {
         self.garbage().parts(0) > PARTS
     }
 
+    /// Whether nobody needs a segment cleaned soon: nothing in it is to be erased, and the files of all logs are within their quota, and
+    /// within half of the volume.
+    pub(crate) fn can_cleaning_wait(&self, segment: SegmentNo) -> bool {
+        !self.is_to_be_erased(segment) && self.usage.all <= self.options.quota.min(self.usage.volume / 2)
+    }
+
     /// Cleaning has emptied a segment.
     pub(crate) fn note_cleaned(&mut self, Candidate { segment, live }: Candidate) {
         let bytes = u64::from(self.segment_end(segment).unwrap_or(0));

@@ -68,7 +68,7 @@ use super::ids::{BatchNo, LogId, Position, SegmentNo, Slot, StreamId};
 use super::request::{DiskFault, Outcome, Request, RequestId, RequestIds};
 use super::retired::RetiredSegments;
 use super::segments::{Segments, Sizes};
-use super::traffic::LogTraffic;
+use super::traffic::{Background, LogTraffic};
 use crate::base::clock::{Clock, Tick};
 
 /// How a log is to work.
@@ -306,8 +306,8 @@ impl Log {
     }
 
     /// Counts bytes that were read or written although no publisher waits for that. Returns when more may follow.
-    pub(crate) fn charge_background(&self, now: Tick, bytes: usize) -> Tick {
-        self.claim.traffic().charge_background(now, bytes)
+    pub(crate) fn charge_background(&self, now: Tick, work: Background, bytes: usize) -> Tick {
+        self.claim.traffic().charge_background(now, work, bytes)
     }
 
     /// Asks for what is to be done now: the last step of a turn.

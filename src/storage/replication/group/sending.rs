@@ -27,7 +27,7 @@ use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
-use crate::storage::log::Log;
+use crate::storage::log::{Background, Log};
 use crate::storage::replication::message::{Body, Step};
 use crate::storage::replication::timing::{BUSY_NS, CHUNK_DELAY_NS, RETRY_NS, SILENCE_NS, SUCCESSION_NS, TRANSFER_NS};
 use crate::storage::store::{Chunk, EntryId, Outgoing};
@@ -84,9 +84,10 @@ impl Pace {
         Some(load.until.min(now + (1 + excess / PACED_BYTES_PER_MS) as i64 * 1_000_000))
     }
 
-    fn sent(&mut self, now: Tick, bytes: u64, log: &Log) {
-        self.ahead += bytes;
-        self.volume_due = self.volume_due.max(log.charge_background(now, bytes.saturating_sub(self.credit) as usize));
+    /// So many bytes were read from the log for it.
+    fn charge_volume(&mut self, now: Tick, bytes: u64, log: &Log) {
+        let gained = bytes.saturating_sub(self.credit) as usize;
+        self.volume_due = self.volume_due.max(log.charge_background(now, Background::Transfer, gained));
         self.credit = self.credit.saturating_sub(bytes);
     }
 }
@@ -285,7 +286,10 @@ impl Group {
             }
             match outgoing.next_chunk(&mut cx.store.reader()) {
                 Chunk::Bytes(data) => {
-                    sending.pace.sent(cx.now, if is_paced { data.len() as u64 } else { 0 }, cx.store.log());
+                    sending.pace.ahead += data.len() as u64;
+                    if is_paced && !self.is_memory(cx) {
+                        sending.pace.charge_volume(cx.now, data.len() as u64, cx.store.log());
+                    }
                     let number = sending.taken + sending.untaken.len() as u64;
                     sending.untaken.push_back((data.len() + CHUNK_WEIGHT, cx.now));
                     sending.since = cx.now;

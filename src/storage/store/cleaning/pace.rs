@@ -6,7 +6,7 @@
 //! | light | the same | at a quarter of it |
 //! | idle | at four times that rate | the same |
 //!
-//! Optional cleaning, and that of an idle log, also [yields](Log::charge_background) to the busy logs of its volume.
+//! Optional cleaning, and that of an idle log while it can wait, also [yields](Log::charge_background) to the busy logs of its volume.
 
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::Log;
