@@ -23,8 +23,7 @@ const FRAME: u8 = KINDS + 9;
 const FOR_FOLLOWER: u8 = KINDS + 10;
 const AUDIT: u8 = KINDS + 11;
 const FOR_OTHER_PARTS: u8 = KINDS + 12;
-const POSSIBLE_COPY: u8 = KINDS + 13;
-const JSON: u8 = KINDS + 14;
+const JSON: u8 = KINDS + 13;
 
 /// What all shards hear of a group that changes its leader.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -104,9 +103,6 @@ pub(super) enum RelayMessage<'a> {
     /// To the catalog: a request that is not for this server, and may have to be bridged.
     #[serde(skip)]
     ForOtherParts(Passed<'a>),
-    /// A bridged request that may also arrive in its own account.
-    #[serde(skip)]
-    PossibleCopy(Passed<'a>),
     /// To the catalog's shard, in a cluster.
     Home(HomeReport),
     /// To all: the mode of the server or the names of the others have changed.
@@ -141,7 +137,6 @@ impl<'a> RelayMessage<'a> {
             | Self::ForFollower { passed, .. }
             | Self::PurgeRequest(passed)
             | Self::Unled(passed)
-            | Self::PossibleCopy(passed)
             | Self::ForOtherParts(passed) => Some(passed.account),
             Self::Command(_, command) => match &**command {
                 Command::Assign { requester, .. } => requester.as_ref().map(|requester| requester.account),
@@ -180,7 +175,6 @@ impl<'a> RelayMessage<'a> {
             Self::Audit(described) => put_json(out, AUDIT, described),
             Self::Unled(passed) => passed.encode(UNLED, out),
             Self::ForOtherParts(passed) => passed.encode(FOR_OTHER_PARTS, out),
-            Self::PossibleCopy(passed) => passed.encode(POSSIBLE_COPY, out),
             Self::PurgeRequest(passed) => passed.encode(PURGE_REQUEST, out),
             Self::Purge { number, account } => put_numbered(out, PURGE, *number, account.as_bytes()),
             Self::Described { gather, index, info } => {
@@ -239,7 +233,6 @@ impl<'a> RelayMessage<'a> {
             }
             UNLED => Self::Unled(Passed::decode(rest)?),
             FOR_OTHER_PARTS => Self::ForOtherParts(Passed::decode(rest)?),
-            POSSIBLE_COPY => Self::PossibleCopy(Passed::decode(rest)?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),
             PURGE => {
                 let (number, account) = numbered()?;

@@ -187,8 +187,6 @@ pub struct Config {
     pub has_scoped_acks: bool,
     /// The accounts that this server connects to a hub.
     pub accounts_with_remotes: std::collections::BTreeSet<String>,
-    /// This server listens for leafnodes.
-    pub accepts_leafnodes: bool,
 }
 
 impl Config {
@@ -227,7 +225,6 @@ impl Config {
             prefers_local_members: options.prefers_local_members,
             has_scoped_acks: options.has_scoped_acks(),
             accounts_with_remotes: remotes.map(|remote| remote.account.clone()).collect(),
-            accepts_leafnodes: options.leafnodes.link.port.is_some(),
             websocket_info: None,
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
             budget: Arc::new(Budget::new(options.memory_limit())),
@@ -275,6 +272,8 @@ pub struct ServerState {
     answer_tag: [u8; 4],
     /// Whether the server wants to be rid of its clients.
     pub(crate) lame_duck: AtomicBool,
+    /// It is part of a JetStream with edges, or has been since its start: see [`routing::request_ids`].
+    pub(crate) gives_request_ids: AtomicBool,
     next_cid: AtomicU64,
     /// Connections of clients since start.
     accepted: AtomicU64,

@@ -5,13 +5,12 @@
 //! links. They treat it as any copy of a request, and the answer comes back by its [address](crate::jetstream::reply_address).
 //! Publishes, pulls and deliveries stay in their part, as on nats-server.
 //!
-//! A request may also arrive in its own account: see [`super::duplicates`].
+//! A request may also arrive in its own account, or over two bridges: see [`super::duplicates`].
 
 use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::duplicates::AccountPaths;
 use super::messages::{Hello, Message};
 use super::peers::Peers;
 use super::{Cluster, HomeReport, MetaContext, report};
@@ -19,12 +18,14 @@ use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::headers::with_field;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::{CATALOG, barred, place_key};
 use crate::jetstream::home::{Requester, post};
 use crate::jetstream::relay::{Passed, RelayMessage};
-use crate::jetstream::reply_address;
-use crate::shard::service::{Interest, Outbox, Source};
+use crate::jetstream::{Server, reply_address};
+use crate::shard::routing::request_ids;
+use crate::shard::service::{Outbox, Source};
 
 /// What an account may have in flight to one server. The meta group shares that link.
 const WINDOW_BYTES: usize = 64 << 10;
@@ -33,14 +34,6 @@ const REQUEST_QUEUE_BYTES: usize = 1 << 20;
 /// Large answers give way to a refusal while so much waits. At twice as much all are dropped.
 const ANSWER_QUEUE_BYTES: usize = 16 << 20;
 const LARGE_ANSWER_BYTES: usize = 16 << 10;
-
-/// The leafnode connections in the configuration of a server.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LeafnodeLayout {
-    /// The accounts that have a remote.
-    pub(super) remotes: BTreeSet<String>,
-    pub(super) accepts_leafnodes: bool,
-}
 
 /// The messages of one account for one server.
 #[derive(Debug, Default)]
@@ -51,26 +44,15 @@ pub(super) struct BridgeQueue {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct BridgedRequest {
-    pub(super) account: String,
-    pub(super) subject: Vec<u8>,
-    reply: Vec<u8>,
-    cluster: String,
-    payload: String,
-    /// The sender cannot rule out that it also arrives in its own account.
-    may_be_copy: bool,
-}
-
-/// A request that waits for the next turn, since only that can look at the interest of other servers.
-#[derive(Debug)]
-pub(super) enum Crossing {
-    Outgoing { to: Vec<ServerId>, source: Source, carriers: Vec<AccountNo>, request: BridgedRequest },
-    Incoming { from: ServerId, request: BridgedRequest },
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum BridgeMessage {
-    Request(BridgedRequest),
+    Request {
+        account: String,
+        subject: Vec<u8>,
+        reply: Vec<u8>,
+        cluster: String,
+        payload: String,
+        id: Option<String>,
+    },
     /// Back to who has sent one of the others, which has counted for so much.
     Received {
         account: String,
@@ -110,8 +92,8 @@ pub(in crate::jetstream) fn bridge_answer(
     report(out, HomeReport::Answer(BridgedAnswer { boot, account, reply, answer }));
 }
 
-pub(super) fn lacks_remote(server: &Hello, account: &str) -> bool {
-    server.record.is_observer && !server.leafnodes.remotes.contains(account)
+fn lacks_remote(server: &Hello, account: &str) -> bool {
+    server.record.is_observer && !server.remotes.contains(account)
 }
 
 /// Whether the messages of an account may not pass between this server and another.
@@ -128,37 +110,20 @@ pub(super) fn reply_at(peers: &Peers, other: ServerId, account: &str, reply: &[u
     own.map_or_else(|| reply.to_vec(), |own| reply_address::by_way_of(own.boot, reply))
 }
 
-pub(in crate::jetstream) fn is_bridged(request: Passed<'_>) -> bool {
-    reply_address::portable(request.reply) != reply_address::inbox(request.reply)
-}
-
 /// The accounts in which a request travels. An imported one also does in that of its client.
-fn carriers(request: Passed<'_>) -> Vec<AccountNo> {
-    [request.account].into_iter().chain(request.return_path().map(|path| path.account)).collect()
+fn carriers<'a>(server: &'a Server, request: Passed<'_>) -> impl Iterator<Item = &'a str> + Clone + use<'a> {
+    let accounts = [Some(request.account), request.return_path().map(|path| path.account)];
+    accounts.into_iter().filter_map(|account| Some(&*server.accounts.get(account?)?.name))
 }
 
 impl BridgeMessage {
     fn bytes(&self) -> usize {
         // Both sides count alike, whatever their versions.
         128 + match self {
-            Self::Request(request) => request.subject.len() + request.reply.len() + request.payload.len(),
+            Self::Request { subject, reply, payload, .. } => subject.len() + reply.len() + payload.len(),
             Self::Answer { reply, answer, .. } => reply.len() + answer.len(),
             Self::Received { .. } => 0,
         }
-    }
-}
-
-impl BridgedRequest {
-    /// Gives it to the shard that takes such a request from a client.
-    fn relay(&self, context: &mut MetaContext<'_>, account: AccountNo) {
-        let Self { subject, reply, cluster, payload, .. } = self;
-        let Some(call) = Call::parse(subject) else { return };
-        let key = call.at_home_of().map(|stream| place_key(&context.server.options, &self.account, stream.as_bytes()));
-        let shard = key.map_or(CATALOG, |key| context.places.of_key(key).0);
-        let (cluster, payload) = (cluster.as_bytes(), payload.as_bytes());
-        let passed = Passed { account, subject, reply, path: b"", cluster, headers: b"", payload };
-        let request = if self.may_be_copy { RelayMessage::PossibleCopy(passed) } else { RelayMessage::Request(passed) };
-        context.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
     }
 }
 
@@ -204,8 +169,8 @@ impl Cluster {
         let may_bridge = !context.server.fences.is_route(source) && !context.server.membership.edges.is_empty();
         let account = &*accounts.get(passed.account).filter(|_| may_bridge)?.name;
         peers.hello(peers.me).filter(|own| !own.record.is_observer || lacks_remote(own, account))?;
-        let carriers = Vec::from_iter(carriers(passed).into_iter().filter_map(|it| accounts.get(it)));
-        let is_cut_off = |id: &ServerId| carriers.iter().all(|it| is_apart(peers, *id, &it.name));
+        let carriers = carriers(context.server, passed);
+        let is_cut_off = |id: &ServerId| carriers.clone().all(|it| is_apart(peers, *id, it));
         let stream = |name: Option<&str>| self.directory.find(account, name?);
         let (asked, updated) = match call {
             Call::UpdateStream(name) => (None, stream(Some(name))),
@@ -223,9 +188,8 @@ impl Cluster {
     /// Sends a request to other parts, unless it is refused.
     pub(super) fn bridge(
         &mut self,
-        context: &MetaContext<'_>,
+        context: &mut MetaContext<'_>,
         Targets { answerer, mut all }: Targets,
-        source: Source,
         requester: &Requester,
         passed: Passed<'_>,
     ) -> Result<(), ApiError> {
@@ -242,56 +206,36 @@ impl Cluster {
         all.retain(|id| self.peers.is_online(*id) && refusal(*id).is_none());
         let cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
         let cluster = cluster.unwrap_or(&context.server.membership.cluster_name);
-        let request = BridgedRequest {
-            account,
-            subject: passed.subject.to_vec(),
-            reply: reply_address::by_way_of(self.peers.boot, passed.reply),
-            cluster: cluster.to_owned(),
-            payload: String::from_utf8_lossy(passed.payload).into_owned(),
-            may_be_copy: false,
-        };
-        self.requests.crossings.push(Crossing::Outgoing { to: all, source, carriers: carriers(passed), request });
+        for to in all {
+            let request = BridgeMessage::Request {
+                account: account.clone(),
+                subject: passed.subject.to_vec(),
+                reply: reply_address::by_way_of(self.peers.boot, passed.reply),
+                cluster: cluster.to_owned(),
+                payload: String::from_utf8_lossy(passed.payload).into_owned(),
+                id: request_ids::id_in(passed.headers).map(str::to_owned),
+            };
+            self.peers.advance_queue(to, account.clone(), Some(request), 0, context.out);
+        }
         Ok(())
     }
 
-    /// Passes on the requests that have reached either end of the bridge since the last turn.
-    pub(super) fn pass_crossings(&mut self, context: &mut MetaContext<'_>, interest: &mut dyn Interest) {
-        for crossing in std::mem::take(&mut self.requests.crossings) {
-            match crossing {
-                Crossing::Outgoing { mut to, source, carriers, request } => {
-                    to.retain(|to| self.peers.is_online(*to));
-                    for to in to {
-                        let may_be_copy = carriers.iter().any(|account| {
-                            let paths = AccountPaths::new(context.server, &self.peers, interest, *account, &request);
-                            paths.is_none_or(|mut paths| paths.may_lead_to(to, source))
-                        });
-                        let message = BridgeMessage::Request(BridgedRequest { may_be_copy, ..request.clone() });
-                        self.peers.advance_queue(to, request.account.clone(), Some(message), 0, context.out);
-                    }
-                }
-                Crossing::Incoming { from, mut request } => {
-                    let Some(account) = context.server.accounts.number_of(&request.account) else { continue };
-                    // Each side is the first to know of its own new remote.
-                    request.may_be_copy |= !is_apart(&self.peers, from, &request.account)
-                        || AccountPaths::new(context.server, &self.peers, interest, account, &request)
-                            .is_none_or(|mut paths| paths.may_come_from(from));
-                    request.relay(context, account);
-                }
-            }
-        }
-    }
-
     pub(super) fn take_bridged(&mut self, context: &mut MetaContext<'_>, from: ServerId, message: BridgeMessage) {
-        if let BridgeMessage::Request(BridgedRequest { account, .. }) | BridgeMessage::Answer { account, .. } = &message
-        {
+        if let BridgeMessage::Request { account, .. } | BridgeMessage::Answer { account, .. } = &message {
             let received = BridgeMessage::Received { account: account.clone(), bytes: message.bytes() };
             self.peers.send(from, &Message::Bridge(received), context.out);
         }
         match message {
-            BridgeMessage::Request(request) => {
-                self.requests
-                    .crossings
-                    .extend(self.peers.is_online(from).then_some(Crossing::Incoming { from, request }));
+            BridgeMessage::Request { account: name, subject, reply, cluster, payload, id } => {
+                let call = Call::parse(&subject).filter(|_| self.peers.is_online(from));
+                let Some((account, call)) = context.server.accounts.number_of(&name).zip(call) else { return };
+                let key = call.at_home_of().map(|stream| place_key(&context.server.options, &name, stream.as_bytes()));
+                let shard = key.map_or(CATALOG, |key| context.places.of_key(key).0);
+                let [subject, reply, cluster, payload] = [&subject, &reply, cluster.as_bytes(), payload.as_bytes()];
+                let headers = &id.map(|id| with_field(b"", request_ids::HEADER, &id)).unwrap_or_default();
+                let request =
+                    RelayMessage::Request(Passed { account, subject, reply, path: b"", cluster, headers, payload });
+                context.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
             }
             BridgeMessage::Received { account, bytes } => {
                 self.peers.advance_queue(from, account, None, bytes, context.out);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::bridge::{BridgeMessage, LeafnodeLayout};
+use super::bridge::BridgeMessage;
 use super::calendar::TimeMessage;
 use super::claims::Fingerprint;
 use super::directory::ServerRecord;
@@ -127,10 +127,9 @@ pub(super) struct Hello {
     /// It has imported a node of a cluster of nats-server, and not yet heard what becomes of that.
     #[serde(default)]
     pub(super) has_legacy: bool,
+    /// The accounts that have a remote in its configuration.
     #[serde(default)]
-    pub(super) leafnodes: LeafnodeLayout,
-    /// The `server_id` of its INFO. Leat 0.1.0 does not tell.
-    pub(super) id: Option<String>,
+    pub(super) remotes: BTreeSet<String>,
     /// Those that have JetStream in its configuration.
     pub(super) accounts: BTreeSet<String>,
 }

@@ -83,15 +83,15 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
-use self::bridge::{BridgedAnswer, Crossing, LeafnodeLayout};
-pub(super) use self::bridge::{bridge_answer, is_bridged};
+use self::bridge::BridgedAnswer;
+pub(super) use self::bridge::bridge_answer;
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
 pub(crate) use self::confirmation::store_owner;
 pub(super) use self::deleted_copies::{NumberChange, StreamNumbers};
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamName, StreamRecord};
-pub(super) use self::duplicates::RecentCopies;
+pub(super) use self::duplicates::RecentRequests;
 use self::failovers::Failovers;
 pub(super) use self::fences::{Fence, FenceCount, Fences, Overdue, RouteProgress};
 use self::founding::{Founding, Standing};
@@ -290,7 +290,7 @@ struct Profile {
     /// The last one that was sent.
     hello: Option<Hello>,
     tags: Vec<String>,
-    leafnodes: LeafnodeLayout,
+    remotes: BTreeSet<String>,
     /// It has met the hub that it extends. That holds until a restart, or its last words could get it a vote.
     is_observer: bool,
     /// In the meta group, at the last turn.
@@ -323,7 +323,6 @@ struct ClientRequests {
     /// Of all servers.
     claims: Claims,
     delayed: Delayed,
-    crossings: Vec<Crossing>,
     failovers: Failovers,
     requesters: Requesters,
     update_copies: UpdateCopies,
@@ -395,10 +394,7 @@ impl Cluster {
             }
         }
         self.profile.tags = config.server_tags.clone();
-        self.profile.leafnodes = LeafnodeLayout {
-            remotes: config.accounts_with_remotes.clone(),
-            accepts_leafnodes: config.accepts_leafnodes,
-        };
+        self.profile.remotes = config.accounts_with_remotes.clone();
         switch_accounts(&mut self.profile.accounts, &switched);
         self.profile.untold_accounts.extend(switched.into_iter().filter(|_| self.profile.hello.is_some()));
         self.needs_review = true;
@@ -778,7 +774,6 @@ impl Cluster {
         if !self.is_active {
             return None;
         }
-        self.pass_crossings(context, interest);
         self.follow_directory(context);
         if !self.replicas.has_been_current() && self.is_current(context.now, context.log) {
             self.replicas.trust_fully(context, &self.peers, &self.directory);
@@ -865,8 +860,7 @@ impl Cluster {
     pub(super) fn goes_on(&self, log: &SharedLog) -> bool {
         let needs_review = self.needs_review && self.founding.standing(&log.store).is_some();
         let is_released = self.leader.as_ref().is_some_and(|leader| leader.draft.goes_on(&log.store));
-        let has_work = self.meta.has_changes(log) || self.handovers.goes_on() || !self.requests.crossings.is_empty();
-        self.is_active && (needs_review || is_released || has_work)
+        self.is_active && (needs_review || is_released || self.meta.has_changes(log) || self.handovers.goes_on())
     }
 
     /// Reads what the meta group has committed, and tells the homes.
@@ -1124,8 +1118,7 @@ impl Cluster {
             oversized: self.profile.oversized.own.clone(),
             is_leaving,
             has_left,
-            id: Some(context.server.id.clone()),
-            leafnodes: self.profile.leafnodes.clone(),
+            remotes: self.profile.remotes.clone(),
             has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
             accounts: BTreeSet::new(),

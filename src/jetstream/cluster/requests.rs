@@ -142,7 +142,7 @@ impl Cluster {
             self.requests.delayed.push(context, refusal);
             return false;
         }
-        let Err(error) = self.bridge(context, targets, source, &requester, passed) else { return true };
+        let Err(error) = self.bridge(context, targets, &requester, passed) else { return true };
         context.count_and_refuse(&requester, &error);
         false
     }

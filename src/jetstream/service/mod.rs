@@ -7,7 +7,7 @@ use super::account_purge::{self, AccountPurges};
 use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
-use super::cluster::{self, Claims, Cluster, Fingerprint, HomeReport, Membership, Mode, RecentCopies};
+use super::cluster::{self, Claims, Cluster, Fingerprint, HomeReport, Membership, Mode, RecentRequests};
 use super::home::{COPIES, Context, Home, Kept, Outlet, Request, Requester, StoreView, refuse, status};
 use super::listening::{ACKS, BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
@@ -65,7 +65,7 @@ pub(crate) struct JetStream {
     requests: RequestQueue,
     /// Of other servers.
     claims: Claims,
-    copies: RecentCopies,
+    recent: RecentRequests,
     purges: AccountPurges,
     /// All chance in what the homes decide.
     random: fastrand::Rng,
@@ -178,7 +178,7 @@ impl JetStream {
             audits: Audits::default(),
             requests: RequestQueue::default(),
             claims: Claims::default(),
-            copies: RecentCopies::default(),
+            recent: RecentRequests::default(),
             purges: AccountPurges::default(),
             // Forked from the thread's, so that `fastrand::seed` decides it.
             random: fastrand::Rng::new(),
@@ -416,11 +416,7 @@ impl JetStream {
         match RelayMessage::decode(said) {
             None => {}
             Some(message) if self.is_early(&message) => self.early_relays.push((source, said.into())),
-            Some(RelayMessage::PossibleCopy(passed)) if self.copies.is_second(env.now.tick(), &self.server, passed) => {
-            }
-            Some(RelayMessage::Request(passed) | RelayMessage::PossibleCopy(passed)) => {
-                self.request(env, source, passed, Hop::Last);
-            }
+            Some(RelayMessage::Request(passed)) => self.request(env, source, passed, Hop::Last),
             Some(RelayMessage::Ack(it))
                 if self.acknowledge_usual(env, it.account, [it.subject, it.reply, it.payload]) => {}
             Some(RelayMessage::Ack(passed)) => self.acknowledge(env, source, passed, Hop::Last),
@@ -668,8 +664,7 @@ impl JetStream {
         if has_edges
             && !is_for_messages
             && !hop.is_released()
-            && !cluster::is_bridged(passed)
-            && self.copies.is_second(env.now.tick(), &self.server, passed)
+            && self.recent.is_duplicate(env.now.tick(), &self.server, &call, passed)
         {
             return;
         }

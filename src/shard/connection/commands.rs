@@ -13,6 +13,7 @@ use crate::shard::neighbours::delivery::GROUPS_ONLY;
 use crate::shard::routing::latency::is_measured;
 use crate::shard::routing::traced::headers::TraceOptions;
 use crate::shard::routing::traced::{TraceRequest, Verdict};
+use crate::shard::service::purpose::is_for_all_servers;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Config, Local, Router, Shard};
 use crate::wire::connect;
@@ -196,7 +197,7 @@ impl Shard {
             argument_bytes,
             tail,
         };
-        if self.config.may_be_built_in(subject) {
+        if self.config.may_be_built_in(subject) || self.local.gives_request_ids() && is_for_all_servers(subject) {
             let publisher = self.router.count_publisher(&mut self.local, slot, &message);
             self.publish_rarely(io, slot, &publisher, &message, rules);
         } else {

@@ -198,8 +198,6 @@ impl Shard {
         if !routed.origin.is_empty() {
             provenance.origin = routed.origin;
         }
-        // The servers of one JetStream reach each other without this one, and no answer would find its way back from hub to hub.
-        provenance.skips_hubs = descriptor.side == Side::Hub && message.destination().starts_with(b"$JS.API.");
         if message.header_bytes == 0 {
             self.publish_of_neighbour(io, slot, account, &message, &provenance);
         } else {

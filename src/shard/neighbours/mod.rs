@@ -61,7 +61,6 @@ use self::pings::Unanswered;
 use self::received_interest::Heard;
 use self::replies::Replies;
 use self::sent_interest::Audience;
-pub(crate) use self::sent_interest::loop_subject;
 use super::service::Purpose;
 use super::slots::ConnSlot;
 use super::snapshot::{ConnKind, ConnSnapshot};

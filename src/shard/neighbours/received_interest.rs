@@ -12,7 +12,7 @@ use hashbrown::{HashMap, HashSet};
 
 use super::descriptor::{Holder, NeighbourDescriptor, Stake};
 use super::handover::{Role, RouteAccounts, RouteSettings};
-use super::sent_interest::{LOOP_PREFIX, is_between_servers, loop_subject};
+use super::sent_interest::{LOOP_PREFIX, is_between_servers};
 use super::{Neighbour, sort_if_simulated};
 use crate::auth::accounts::load::MemoryCharge;
 use crate::auth::{AccessTable, AccountNo};
@@ -154,7 +154,7 @@ impl Shard {
             Role::Leafnode(leaf) => {
                 if weight > 0
                     && subject.starts_with(LOOP_PREFIX)
-                    && subject == loop_subject(&self.config.info.server_id, &self.router.accounts[leaf.account].name)
+                    && subject == self.config.loop_subject(&self.router.accounts[leaf.account].name)
                 {
                     return self.break_loop(slot, leaf.account);
                 }

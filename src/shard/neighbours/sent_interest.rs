@@ -16,13 +16,13 @@ use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::StreamImport;
 use crate::base::compact::First as _;
 use crate::base::server_id::name_hash;
-use crate::shard::Local;
 use crate::shard::connection::new_accounts::MENTION;
 use crate::shard::routing::account::remote::{JournalEntry, Journalled};
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::tally::{Key, Tally, join_key, split_key};
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Config, Local};
 use crate::wire::cluster::{Dialect, Interest, LINE_BYTES_MAX, ModeSwitch};
 
 /// Begins the subject that a server wants from its leafnode connections in order to see whether that comes back.
@@ -134,7 +134,7 @@ impl Audience {
             self.count(None, &[ANSWER_PREFIX, &local.shared.answer_tag, b".>"].concat(), 1);
         }
         if let View::Leaf { .. } = self.view {
-            self.count(None, &loop_subject(&local.config.info.server_id, &accounts[account].name), 1);
+            self.count(None, &local.config.loop_subject(&accounts[account].name), 1);
             if local.config.gateway.is_some() {
                 self.count(None, &[replies::PREFIX, b">"].concat(), 1);
             }
@@ -166,11 +166,6 @@ fn line_of<'a>(account: &'a str, key: &'a [u8], weight: u32) -> Interest<'a> {
     let (origin, key) = split_key(key);
     let (subject, queue) = split_key(key.unwrap_or_default());
     Interest { origin, account: account.as_bytes(), subject, queue, weight }
-}
-
-/// Loop subjects are told first, since JetStream reads from them where the other interest leads.
-fn is_loop_key(key: &[u8]) -> bool {
-    split_key(key).1.is_some_and(|key| key.starts_with(LOOP_PREFIX))
 }
 
 fn write_if_it_fits(line: &Interest<'_>, text: &mut Vec<u8>, dialect: Dialect) {
@@ -295,7 +290,7 @@ impl Neighbours {
             changes.clear();
             audience.tally.take_changes(|change| changes.push(change));
             // Who replaces a subscription by a wider one misses nothing between the two.
-            changes.sort_by_key(|change| (change.new == 0, !is_loop_key(&change.key)));
+            changes.sort_by_key(|change| change.new == 0);
             for slot in &audience.members {
                 let neighbour = local.neighbour(*slot);
                 let lines = changes.iter().map(|change| line_of(&name, &change.key, change.new));
@@ -391,9 +386,12 @@ impl Neighbours {
     }
 }
 
-/// The subject by which a server finds a loop of leafnode connections in an account.
-pub(crate) fn loop_subject(server_id: &str, account: &str) -> Vec<u8> {
-    [LOOP_PREFIX, &name_hash::<22>(&format!("{server_id} {account}"))].concat()
+impl Config {
+    /// The subject by which this server finds a loop of leafnode connections in an account.
+    pub(super) fn loop_subject(&self, account: &str) -> Vec<u8> {
+        let name = format!("{} {account}", self.info.server_id);
+        [LOOP_PREFIX, &name_hash::<22>(&name)].concat()
+    }
 }
 
 /// What has to be told to who knows the weights of `before`: new weights, then 0 for keys that have gone.
@@ -401,7 +399,6 @@ fn difference<'a>(before: Vec<(&'a [u8], u32)>, mut after: Vec<(&'a [u8], u32)>)
     let mut before: std::collections::BTreeMap<_, _> = before.into_iter().collect();
     sort_if_simulated(&mut after, |(key, _)| key);
     after.retain(|(key, weight)| before.remove(key) != Some(*weight));
-    after.sort_by_key(|(key, _)| !is_loop_key(key));
     after.extend(before.into_keys().map(|key| (key, 0)));
     after
 }

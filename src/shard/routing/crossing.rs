@@ -623,6 +623,7 @@ impl Router {
                 && (reply.is_some() || publisher.origin.purpose().is_none())
                 && self.measure(local, (id, reply.as_mut()), (account, &requester), service, message);
             let request = Owned::request(message, reply.as_deref().unwrap_or_default(), &requester);
+            let request = self.identify_imported(local, service.to, &subject, request);
             let request = request.message(message.subject, message.to).redirected(&subject);
             let route = |router: &mut Self, local: &mut Local, request: &Message<'_>| {
                 router.send_return_path(service.to, request);

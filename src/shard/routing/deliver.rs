@@ -5,6 +5,7 @@ use smallvec::SmallVec;
 
 use super::account::remote::{RemoteGroup, RemoteInterest};
 use super::account::{Destinations, QueueMembers};
+use super::request_ids::identify;
 use crate::auth::{AccountNo, Looks, PermissionsId};
 use crate::base::subject::is_same;
 use crate::shard::connection::buffers::{Buffers, RunPart};
@@ -163,13 +164,16 @@ impl Shard {
     /// Sends a message of a service or of another server to everybody who wants it and may have it.
     #[inline]
     pub(crate) fn publish_from<I: Io>(&mut self, io: &mut I, transit: Transit<'_>) -> Spread {
-        let Transit { account, message, provenance, .. } = transit;
-        let account = &mut self.router.accounts[account];
-        if account.crosses || provenance.is_for_groups_only || provenance.is_for_whole_cluster() {
-            return self.publish_across(io, transit, Status::Unwanted);
-        }
-        let destinations = account.destinations(message.destination());
-        self.publish_along(io, transit, &destinations, false)
+        let mut publish = |shard: &mut Self, transit: Transit<'_>| {
+            let Transit { account, message, provenance, .. } = transit;
+            let account = &mut shard.router.accounts[account];
+            if account.crosses || provenance.is_for_groups_only || provenance.is_for_whole_cluster() {
+                return shard.publish_across(io, transit, Status::Unwanted);
+            }
+            let destinations = account.destinations(message.destination());
+            shard.publish_along(io, transit, &destinations, false)
+        };
+        if self.local.gives_request_ids() { identify(self, transit, publish) } else { publish(self, transit) }
     }
 
     /// Sends a message to all its destinations, in an account that shares nothing with others.
@@ -298,7 +302,8 @@ impl Shard {
         let (account, wants_503) = (conn.account, conn.options.no_responders && message.reply_bytes != 0);
         let inquiry = wants_503.then(|| self.router.inquiries.open(publisher.origin, account, message));
         let status = inquiry.map_or(Status::Unwanted, Status::Inquiry);
-        let spread = self.publish_across(io, Transit::own(account, publisher, message), status);
+        let transit = Transit::own(account, publisher, message);
+        let spread = identify(self, transit, |shard, transit| shard.publish_across(io, transit, status));
         if let Some(inquiry) = inquiry
             && (spread.taken > 0 || spread.sent == 0)
         {

@@ -85,6 +85,7 @@ mod delivery_run;
 pub(crate) mod inquiries;
 pub(crate) mod latency;
 pub(crate) mod receive;
+pub(crate) mod request_ids;
 pub(crate) mod system_requests;
 pub(crate) mod tally;
 pub(crate) mod traced;

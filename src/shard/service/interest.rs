@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Interest, NextHop};
+use super::Interest;
 use crate::auth::accounts::crossings::{Crossings, StreamCrossing};
 use crate::auth::{AccessTable, AccountNo};
 use crate::shard::links::siblings::topics_of;
-use crate::shard::neighbours::descriptor::{Holder, Provenance, Side};
+use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::Awaited;
 
@@ -58,19 +58,6 @@ impl Interest for Listeners<'_> {
                 let has = if stream.import.is_literal() { Self::has_any } else { Self::has_literal };
                 has(self, stream.to, &stream.carry(subject), group, &IMPORTED)
             })
-    }
-
-    fn next_hops(&mut self, account: AccountNo, named: &[u8], subjects: &[Vec<u8>]) -> Vec<NextHop> {
-        let account = &mut self.accounts[account];
-        let destinations = Vec::from_iter(subjects.iter().map(|subject| account.destinations(subject)));
-        let hop = |Holder { number, descriptor, .. }: &Holder| NextHop {
-            shard: descriptor.shard,
-            cid: descriptor.address.id(),
-            is_hub: descriptor.side == Side::Hub,
-            is_open: subjects.is_empty()
-                || destinations.iter().flat_map(|it| it.holders()).any(|it| it.number == *number),
-        };
-        account.holders_naming(named).map(hop).collect()
     }
 }
 

@@ -229,22 +229,6 @@ pub trait Interest {
         let _ = group;
         self.is_wanted(account, subject)
     }
-
-    /// The connections on which other servers have asked for the very subject `named`.
-    fn next_hops(&mut self, _account: AccountNo, _named: &[u8], _subjects: &[Vec<u8>]) -> Vec<NextHop> {
-        Vec::new()
-    }
-}
-
-/// A connection to another server.
-#[derive(Clone, Copy, Debug)]
-pub struct NextHop {
-    pub(crate) shard: u16,
-    pub(crate) cid: u64,
-    /// This server is a leafnode of that one.
-    pub(crate) is_hub: bool,
-    /// A message on one of the given subjects would take it, or none were given.
-    pub(crate) is_open: bool,
 }
 
 /// How a connection keeps up with the replies of a service.

@@ -139,6 +139,13 @@ pub(super) fn orders_publishes(subject: &[u8]) -> bool {
     })
 }
 
+/// Whether a subject is that of a request which each server of a JetStream gets.
+pub(crate) fn is_for_all_servers(subject: &[u8]) -> bool {
+    jetstream_call(subject).is_some_and(|call| {
+        call == b"INFO" || call.starts_with(b"STREAM.") || call.starts_with(b"CONSUMER.") && !is_pull(subject)
+    })
+}
+
 /// Whether a subject asks a consumer for messages.
 #[inline]
 pub(crate) fn is_pull(subject: &[u8]) -> bool {

@@ -156,6 +156,9 @@ impl Extension {
             return Crossing::default();
         };
         let requests = terms.crossing.requests && terms.jetstream.as_ref().is_some_and(|hub| hub.is_same(&own));
+        if requests {
+            self.node.give_request_ids();
+        }
         if !options.extending_remotes().any(|it| it.connects_as(remote)) {
             return Crossing { tunnels: false, requests };
         }
@@ -292,6 +295,9 @@ impl Extension {
         };
         let Some((own, theirs)) = self.introduction().zip(Introduction::read(json)) else { return };
         let is_same = own.jetstream.is_same(&theirs.jetstream);
+        if own.jetstream.obstacle(&theirs.jetstream).is_none() {
+            self.node.give_request_ids();
+        }
         // Any voter may come to lead, and has to know observers then.
         let has_observers = self.node.overview().meta_group.is_some_and(|it| it.1 >= ClusterVersion::OBSERVERS);
         let invites = if self.is_edge() { is_same && own.id < theirs.id } else { has_observers };

@@ -198,6 +198,20 @@ fn each_request_is_carried_out_once_where_an_edge_without_a_remote_is_dialled() 
     assert_one_answer_each(&cluster, &[(3, "F"), (4, "E"), (4, "F"), (1, "E")]);
 }
 
+#[test]
+fn each_request_is_carried_out_once_where_an_edge_has_remotes_to_the_hub_and_to_another_edge() {
+    skip_on_peer("its system account carries all requests");
+    let mut cluster = layout_with_listening_edge(Some(free_port()));
+    let top = &mut cluster.settings(4).top;
+    *top = top.replace(", disabled: true", "");
+    (0..5).for_each(|number| cluster.restart(number));
+    cluster.await_healthy();
+    for (server, stream) in [(1, "H"), (3, "E"), (4, "F")] {
+        create(&mut cluster.caller(server), stream, &json!({"num_replicas": 1}));
+    }
+    assert_one_answer_each(&cluster, &[(4, "H"), (4, "E"), (4, "F"), (3, "H"), (1, "E")]);
+}
+
 fn assert_one_answer_each(cluster: &Cluster, requests: &[(usize, &str)]) {
     for &(server, stream) in requests {
         info(&mut cluster.caller(server), stream);

@@ -179,16 +179,6 @@ impl Account {
         });
     }
 
-    /// The other servers that have asked for this very subject outside of queue groups, whatever their permissions.
-    pub(crate) fn holders_naming(&mut self, subject: &[u8]) -> impl Iterator<Item = &Holder> {
-        self.matches.clear();
-        self.index.literal_matches(subject, &mut self.matches);
-        self.matches.plain.iter().filter_map(|target| match target {
-            Target::Neighbour { holder, .. } => Some(&*self.holders[holder].0),
-            Target::Sub(_) | Target::Sibling { .. } => None,
-        })
-    }
-
     /// Whether a group has members on other servers to which `subject` may not go.
     pub(crate) fn withholds(&self, subject: &[u8], group: &[u8]) -> bool {
         let mut matches = subject::Matches::default();
