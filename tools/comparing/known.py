@@ -135,6 +135,12 @@ def has_rolled_up_before_acks(case: Case) -> bool:
     return takes_all and case.retention == "interest" and case.limits.get("num_replicas", 1) > 1
 
 
+def is_awaited_despite_filters(case: Case) -> bool:
+    """A consumer with new filters has more unacknowledged messages than those match."""
+    changed = {past.step.target for past in case.history if past.changes_filters()} & case.now.configs.keys()
+    return any(case.now.state[name]["num_ack_pending"] > len(case.now.wanted(name)) for name in changed)
+
+
 def has_total_limit(case: Case) -> bool:
     return any(case.limits.get(key, 0) > 0 for key in ("max_msgs", "max_bytes"))
 
@@ -643,6 +649,32 @@ KNOWN = [
         "deliveries may count messages of the old filters",
         r"/pushed/\d+/num_pending$",
         lambda case: case.step.verb == "CONSUMER.RESET" and case.has_new_filters() and not case.leat_has_more(),
+        diverges=False,
+    ),
+    Known(
+        "keeps an unacknowledged message when its consumer gets filters that do not match it",
+        r"^state/\w/messages$",
+        # It shows only when the other consumers have acknowledged.
+        lambda case: case.retention == "interest" and case.leat_has_more() and is_awaited_despite_filters(case),
+    ),
+    Known(
+        "or at times while it has replicas and a consumer",
+        r"/first_seq$",
+        lambda case: (
+            (case.reference, case.leat, case.retention) == (1, 0, "interest")
+            and case.limits.get("num_replicas", 1) > 1
+            and case.after("consumer")
+        ),
+        diverges=False,
+    ),
+    Known(
+        "keeps having no `max_ack_pending` through an update",
+        r"^answer/end/outcome$",
+        # A fetch beyond that limit is played with an expiry, and so only on nats-server.
+        lambda case: (
+            (case.reference[:3], case.leat[:3], case.config.get("ack_policy")) == ("408", "404", "none")
+            and 0 < case.limits.get("consumer_limits", {}).get("max_ack_pending", 0) < case.step.body.get("batch", 1)
+        ),
         diverges=False,
     ),
 ]
