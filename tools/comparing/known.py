@@ -677,6 +677,11 @@ KNOWN = [
         ),
         diverges=False,
     ),
+    Known(
+        "nats-server moves them with a rollup too",
+        r"/ack_floor/stream_seq$",
+        lambda case: case.reference > case.leat and case.now.has_header("Nats-Rollup") and case.may_have_given_up(),
+    ),
 ]
 
 
