@@ -196,9 +196,12 @@ impl Cluster {
         let Some(account) = context.server.accounts.get(passed.account).map(|it| it.name.to_string()) else {
             return Ok(());
         };
+        let request_id = request_ids::id_in(passed.headers);
+        let may_run_twice = request_id.is_none() && Call::parse(passed.subject).is_some_and(|call| call.is_change());
         let refusal = |id: ServerId| {
             let lacks_account = self.peers.hello(id).is_none_or(|it| !it.accounts.contains(&account));
             barred(context.server, requester, passed.headers)
+                .or(may_run_twice.then_some(errors::MESSAGE_TOO_LARGE))
                 .or(lacks_account.then_some(errors::NOT_ENABLED_FOR_ACCOUNT))
                 .or((self.peers.queued_bytes(id, &account) >= REQUEST_QUEUE_BYTES).then_some(errors::TOO_MANY_REQUESTS))
         };
@@ -213,7 +216,7 @@ impl Cluster {
                 reply: reply_address::by_way_of(self.peers.boot, passed.reply),
                 cluster: cluster.to_owned(),
                 payload: String::from_utf8_lossy(passed.payload).into_owned(),
-                id: request_ids::id_in(passed.headers).map(str::to_owned),
+                id: request_id.map(str::to_owned),
             };
             self.peers.advance_queue(to, account.clone(), Some(request), 0, context.out);
         }

@@ -30,8 +30,10 @@ impl RecentRequests {
         call: &Call<'_>,
         request: Passed<'_>,
     ) -> bool {
-        // Imports and gateways give each copy another reply subject. The content still counts, as a leafnode chooses its ids.
-        let by_id = |id: &str| Fingerprint::of_content(server, Passed { reply: id.as_bytes(), path: b"", ..request });
+        // Imports and gateways give each copy another reply subject, and the bridge replaces what is no UTF-8 in its payload.
+        let by_id = |id: &str| {
+            Fingerprint::of_content(server, Passed { reply: id.as_bytes(), path: b"", payload: b"", ..request })
+        };
         let Some(fingerprint) = request_ids::id_in(request.headers).and_then(by_id) else { return false };
         let recent = if call.is_change() { &mut self.changes } else { &mut self.reads };
         recent.expire(now, drop);

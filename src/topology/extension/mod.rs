@@ -155,8 +155,10 @@ impl Extension {
         let Some(own) = own.filter(|_| knows_store && !terms.is_undecided && !self.is_refused()) else {
             return Crossing::default();
         };
-        let requests = terms.crossing.requests && terms.jetstream.as_ref().is_some_and(|hub| hub.is_same(&own));
-        if requests {
+        let is_same = terms.jetstream.as_ref().is_some_and(|hub| hub.is_same(&own));
+        let requests = terms.crossing.requests && is_same;
+        // Those that name the domain cross in any case.
+        if is_same {
             self.node.give_request_ids();
         }
         if !options.extending_remotes().any(|it| it.connects_as(remote)) {
