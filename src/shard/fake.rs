@@ -260,6 +260,7 @@ pub(crate) fn leaf_role(account: AccountNo, cluster: &str, is_spoke: bool) -> Ro
         cluster: cluster.to_owned(),
         is_spoke,
         is_isolated: false,
+        shares_jetstream: false,
         user: Default::default(),
         max_payload: None,
         max_subscriptions: None,

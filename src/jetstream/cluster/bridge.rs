@@ -197,11 +197,13 @@ impl Cluster {
             return Ok(());
         };
         let request_id = request_ids::id_in(passed.headers);
-        let may_run_twice = request_id.is_none() && Call::parse(passed.subject).is_some_and(|call| call.is_change());
+        // It may arrive in its own account as well. Then it would run twice, and a refusal would be untrue.
+        if request_id.is_none() && Call::parse(passed.subject).is_some_and(|call| call.is_change()) {
+            return Ok(());
+        }
         let refusal = |id: ServerId| {
             let lacks_account = self.peers.hello(id).is_none_or(|it| !it.accounts.contains(&account));
             barred(context.server, requester, passed.headers)
-                .or(may_run_twice.then_some(errors::MESSAGE_TOO_LARGE))
                 .or(lacks_account.then_some(errors::NOT_ENABLED_FOR_ACCOUNT))
                 .or((self.peers.queued_bytes(id, &account) >= REQUEST_QUEUE_BYTES).then_some(errors::TOO_MANY_REQUESTS))
         };

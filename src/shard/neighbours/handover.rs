@@ -128,6 +128,8 @@ pub(crate) struct LeafSettings {
     pub(crate) is_spoke: bool,
     /// It is not told what other leafnodes want.
     pub(crate) is_isolated: bool,
+    /// Both servers belong to one JetStream, whose requests cross here.
+    pub(crate) shares_jetstream: bool,
     /// Who it has logged in as.
     pub(crate) user: Arc<UserInfo>,
     /// What its CONNECT has said; empty for one that was dialled.

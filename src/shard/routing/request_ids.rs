@@ -2,7 +2,8 @@
 //!
 //! Neither content nor reply subject tells a copy from an equal request, so the first server that a request passes adds a header. Pulls and
 //! direct gets go to one server in one way, and get none. Nor does a request without room for it: a message above `max_payload` would close
-//! a leafnode connection. A change without an id is not bridged, and so goes one way only.
+//! a leafnode connection. A change without an id is not bridged, and so goes one way only. A later server must not make up for a missing
+//! id, as the request may have run without it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -72,7 +73,7 @@ pub(super) fn identify<T>(
     }
     let came_with_id = has_id(message);
     // A client may repeat a request with the headers that it has seen.
-    let is_first = provenance.from == Side::Own || provenance.from.is_leaf() && !came_with_id;
+    let is_first = provenance.from == Side::Own || provenance.enters_jetstream && !came_with_id;
     let identified = is_first.then(|| shard.router.with_new_id(account, message)).flatten();
     let message = &identified.as_ref().map_or(*message, |it| it.message(message.subject, message.to));
     // Another hub gets it over the bridge. This copy could come first, and its answer would have no way back.

@@ -108,6 +108,7 @@ impl Layout {
                 account,
                 cluster: self.nodes[there].cluster.clone(),
                 is_spoke: here == spoke,
+                shares_jetstream: false,
                 is_isolated: false,
                 user: Default::default(),
                 max_payload: None,

@@ -108,6 +108,7 @@ impl Peer {
                 cluster: self.cluster.clone(),
                 is_spoke: self.is_spoke,
                 is_isolated: self.is_isolated || options.leafnodes.isolates,
+                shares_jetstream: self.crossing.requests,
                 user: self.user.clone(),
                 version: self.version.clone(),
                 max_payload: least([Some(options.max_payload), limits.max_payload, self.limits.max_payload]),
