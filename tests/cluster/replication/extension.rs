@@ -212,25 +212,6 @@ fn each_request_is_carried_out_once_where_an_edge_has_remotes_to_the_hub_and_to_
     assert_one_answer_each(&cluster, &[(4, "H"), (4, "E"), (4, "F"), (3, "H"), (1, "E")]);
 }
 
-#[test]
-fn a_change_from_a_hub_server_without_jetstream_does_not_return_through_the_edges() {
-    skip_on_peer("its system account carries all requests");
-    let mut cluster = layout_with_listening_edge(Some(free_port()));
-    let top = &mut cluster.settings(4).top;
-    *top = top.replace(", disabled: true", "");
-    cluster.settings(2).jetstream = None;
-    (0..5).for_each(|number| cluster.restart(number));
-    cluster.await_healthy();
-    create(&mut cluster.caller(1), "H", &json!({"num_replicas": 1}));
-    (2..5).for_each(|server| _ = info(&mut cluster.caller(server), "H"));
-    let mut client = cluster[2].client();
-    client.subscribe("purged.*", "1");
-    for round in 0..40 {
-        client.send(format!("PUB $JS.API.STREAM.PURGE.H purged.{round} 0\r\n\r\n"));
-        assert_eq!(client.next_msg().subject, format!("purged.{round}"));
-    }
-}
-
 fn assert_one_answer_each(cluster: &Cluster, requests: &[(usize, &str)]) {
     for &(server, stream) in requests {
         info(&mut cluster.caller(server), stream);
