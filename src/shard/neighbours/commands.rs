@@ -348,7 +348,7 @@ fn provenance_of(descriptor: &NeighbourDescriptor) -> Provenance<'_> {
         origin: descriptor.leaf_cluster(),
         queues: Some(&[]),
         is_routed_by_nats_server: descriptor.is_route_to_nats_server(),
-        enters_jetstream: descriptor.is_leaf_outside_jetstream(),
+        shares_jetstream: descriptor.shares_jetstream(),
         ..Provenance::OWN
     }
 }

@@ -94,8 +94,8 @@ impl NeighbourDescriptor {
         }
     }
 
-    pub(crate) fn is_leaf_outside_jetstream(&self) -> bool {
-        matches!(&self.settings.role, Role::Leafnode(leaf) if !leaf.shares_jetstream)
+    pub(crate) fn shares_jetstream(&self) -> bool {
+        matches!(&self.settings.role, Role::Leafnode(leaf) if leaf.shares_jetstream)
     }
 }
 
@@ -192,8 +192,8 @@ pub(crate) struct Provenance<'a> {
     pub(crate) skips_hubs: bool,
     /// It may have been here before, see `rerouting`.
     pub(crate) is_routed_by_nats_server: bool,
-    /// It comes from a leafnode or hub that is no part of this server's JetStream, see `request_ids`.
-    pub(crate) enters_jetstream: bool,
+    /// It comes from a leafnode or hub that is part of this server's JetStream, see `request_ids`.
+    pub(crate) shares_jetstream: bool,
 }
 
 impl Provenance<'_> {
@@ -208,7 +208,7 @@ impl Provenance<'_> {
         is_for_groups_only: false,
         skips_hubs: false,
         is_routed_by_nats_server: false,
-        enters_jetstream: false,
+        shares_jetstream: false,
     };
 
     /// Whether it enters the cluster here for queue groups, whose members on this server are no nearer to its publisher

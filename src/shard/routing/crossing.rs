@@ -407,12 +407,13 @@ impl Shard {
         let transit = Transit { message: &message, ..transit };
         let mut spread = self.router.publish_on(&mut self.local, transit, &legs, status);
         if !matches!(provenance.from, Side::Route | Side::Gateway) && !provenance.is_for_groups_only {
+            let own = Provenance { shares_jetstream: provenance.shares_jetstream, ..Provenance::OWN };
             // A hub gives each server of the cluster its own copy, which goes neither to the others nor up again.
             let provenance = match *provenance {
                 Provenance { from: from @ Side::Hub, origin, .. } => {
-                    Provenance { from, origin, skips_hubs: self.local.cluster.name.is_some(), ..Provenance::OWN }
+                    Provenance { from, origin, skips_hubs: self.local.cluster.name.is_some(), ..own }
                 }
-                _ => Provenance::OWN,
+                _ => own,
             };
             let (request, passes) = (Transit { provenance: &provenance, ..transit }, RefCell::default());
             spread += self.router.ask_services(&mut self.local, request, status, Caller::Client, Chain::new(&passes));
@@ -623,7 +624,7 @@ impl Router {
                 && (reply.is_some() || publisher.origin.purpose().is_none())
                 && self.measure(local, (id, reply.as_mut()), (account, &requester), service, message);
             let request = Owned::request(message, reply.as_deref().unwrap_or_default(), &requester);
-            let request = self.identify_imported(local, service.to, &subject, request);
+            let request = self.identify_imported(local, transit.provenance, service.to, &subject, request);
             let request = request.message(message.subject, message.to).redirected(&subject);
             let route = |router: &mut Self, local: &mut Local, request: &Message<'_>| {
                 router.send_return_path(service.to, request);

@@ -53,9 +53,17 @@ impl Router {
     }
 
     /// Gives an id to what a chain of imports has only now made such a request.
-    pub(super) fn identify_imported(&self, local: &Local, account: AccountNo, subject: &[u8], request: Owned) -> Owned {
+    pub(super) fn identify_imported(
+        &self,
+        local: &Local,
+        provenance: &Provenance<'_>,
+        account: AccountNo,
+        subject: &[u8],
+        request: Owned,
+    ) -> Owned {
         let message = request.message(subject, b"");
-        let lacks_id = local.gives_request_ids() && is_for_all_servers(subject) && !has_id(&message);
+        let is_first = local.gives_request_ids() && !provenance.shares_jetstream;
+        let lacks_id = is_first && is_for_all_servers(subject) && !has_id(&message);
         lacks_id.then(|| self.with_new_id(account, &message)).flatten().unwrap_or(request)
     }
 }
@@ -73,7 +81,8 @@ pub(super) fn identify<T>(
     }
     let came_with_id = has_id(message);
     // A client may repeat a request with the headers that it has seen.
-    let is_first = provenance.from == Side::Own || provenance.enters_jetstream && !came_with_id;
+    let is_first =
+        provenance.from == Side::Own || provenance.from.is_leaf() && !provenance.shares_jetstream && !came_with_id;
     let identified = is_first.then(|| shard.router.with_new_id(account, message)).flatten();
     let message = &identified.as_ref().map_or(*message, |it| it.message(message.subject, message.to));
     // Another hub gets it over the bridge. This copy could come first, and its answer would have no way back.
