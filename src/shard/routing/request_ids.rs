@@ -27,7 +27,7 @@ pub(crate) fn id_in(headers: &[u8]) -> Option<&str> {
 }
 
 fn has_id(message: &Message<'_>) -> bool {
-    id_in(&message.body()[..message.header_bytes]).is_some()
+    id_in(message.headers()).is_some()
 }
 
 impl Local {
