@@ -1,11 +1,14 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
+use std::num::NonZeroU64;
+
 use super::audit::Described;
 use super::catalog::{Abandoned, CATALOG, ChannelNews, Command};
 use super::cluster::{Claim, HomeReport, Membership, Mirror, NumberChange, RouteProgress};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
+use crate::shard::routing::request_ids::RequestId;
 use crate::shard::service::{LeaderChange, Outbox, PausedSubjects, ReturnPath, Source};
 
 /// Their first byte is not below this: NATS Streaming has the others.
@@ -52,6 +55,7 @@ pub(super) struct Passed<'a> {
     pub(super) cluster: &'a [u8],
     pub(super) headers: &'a [u8],
     pub(super) payload: &'a [u8],
+    pub(super) id: Option<RequestId>,
 }
 
 /// A message from one instance to another. It travels as JSON, but for the variants that skip that and have a kind of their own.
@@ -267,6 +271,7 @@ impl<'a> Passed<'a> {
     fn encode(&self, kind: u8, out: &mut Vec<u8>) {
         out.push(kind);
         out.extend_from_slice(&self.account.0.to_le_bytes());
+        out.extend_from_slice(&self.id.map_or(0, |id| id.0.get()).to_le_bytes());
         for part in [self.subject, self.reply, self.path, self.cluster, self.headers] {
             out.extend_from_slice(&(part.len() as u32).to_le_bytes());
             out.extend_from_slice(part);
@@ -275,7 +280,8 @@ impl<'a> Passed<'a> {
     }
 
     fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let (account, mut rest) = bytes.split_first_chunk()?;
+        let (account, rest) = bytes.split_first_chunk()?;
+        let (id, mut rest) = rest.split_first_chunk()?;
         let mut part = || {
             let (length, behind) = rest.split_first_chunk()?;
             let (part, behind) = behind.split_at_checked(u32::from_le_bytes(*length) as usize)?;
@@ -284,7 +290,8 @@ impl<'a> Passed<'a> {
         };
         let (subject, reply, path, cluster, headers) = (part()?, part()?, part()?, part()?, part()?);
         let account = AccountNo(u32::from_le_bytes(*account));
-        Some(Self { account, subject, reply, path, cluster, headers, payload: rest })
+        let id = NonZeroU64::new(u64::from_le_bytes(*id)).map(RequestId);
+        Some(Self { account, subject, reply, path, cluster, headers, payload: rest, id })
     }
 }
 
@@ -302,6 +309,7 @@ mod tests {
             cluster: b"west",
             headers: b"NATS/1.0\r\n\r\n",
             payload: b"x",
+            id: NonZeroU64::new(1 << 63).map(RequestId),
         };
         let mut bytes = Vec::new();
         RelayMessage::Request(passed).encode(&mut bytes);

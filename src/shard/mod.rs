@@ -185,8 +185,6 @@ pub struct Config {
     pub prefers_local_members: bool,
     /// Subjects for the acknowledgements of JetStream name domain and account.
     pub has_scoped_acks: bool,
-    /// The accounts that this server connects to a hub.
-    pub accounts_with_remotes: std::collections::BTreeSet<String>,
 }
 
 impl Config {
@@ -201,7 +199,6 @@ impl Config {
         let websocket = options.websocket.as_ref();
         let websocket_ping_interval = websocket.and_then(|websocket| websocket.ping_interval);
         let websocket_auth_timeout = websocket.and_then(|websocket| websocket.authorization.timeout);
-        let remotes = options.leafnodes.remotes.iter().filter(|remote| !remote.is_disabled);
         Self {
             max_payload: options.max_payload,
             max_control_line: options.max_control_line,
@@ -224,7 +221,6 @@ impl Config {
             rates: Arc::new(options.rates.clone()),
             prefers_local_members: options.prefers_local_members,
             has_scoped_acks: options.has_scoped_acks(),
-            accounts_with_remotes: remotes.map(|remote| remote.account.clone()).collect(),
             websocket_info: None,
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
             budget: Arc::new(Budget::new(options.memory_limit())),
@@ -272,8 +268,6 @@ pub struct ServerState {
     answer_tag: [u8; 4],
     /// Whether the server wants to be rid of its clients.
     pub(crate) lame_duck: AtomicBool,
-    /// It is part of a JetStream with edges, or has been since its start: see [`routing::request_ids`].
-    pub(crate) gives_request_ids: AtomicBool,
     next_cid: AtomicU64,
     /// Connections of clients since start.
     accepted: AtomicU64,

@@ -330,6 +330,7 @@ impl World {
                         reply,
                         headers,
                         payload,
+                        request: None,
                         awaited: None,
                         replies: None,
                     };

@@ -46,6 +46,8 @@ pub(super) struct Info {
     pub(super) clustered_domains: Vec<String>,
     /// It understands `PURPOSE`. Only Leat says so, on routes and gateways.
     pub(super) has_purposes: bool,
+    /// It knows [`request_ids`](crate::shard::routing::request_ids). Only Leat says so, to leafnodes.
+    pub(super) takes_request_ids: bool,
     /// Its clients wait until the servers with JetStream have loaded their accounts. Only Leat says so, on routes.
     pub(super) awaits_accounts: bool,
     /// It takes from a later INFO that JetStream has been switched on or off. Only Leat says so, on routes.

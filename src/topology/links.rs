@@ -74,6 +74,8 @@ pub(super) struct Reach {
     pub(super) may_be_seed: bool,
     /// See [`Roster::extends_hub`].
     pub(super) extends_hub: bool,
+    /// See [`Roster::paths`].
+    pub(super) paths: BTreeSet<String>,
 }
 
 /// A server that replicates with this one.
@@ -196,6 +198,7 @@ impl Links {
                 expects_peers: reaches.iter().any(|reach| reach.expects_peers),
                 may_be_seed: reaches.iter().any(|reach| reach.may_be_seed),
                 extends_hub: reaches.iter().any(|reach| reach.extends_hub),
+                paths: reaches.iter().flat_map(|reach| reach.paths.iter().cloned()).collect(),
                 peers,
             };
             overview.roster = if roster.is_clustered { roster } else { Roster::default() };

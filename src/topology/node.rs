@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::spawn_local;
@@ -61,11 +60,6 @@ impl Node {
     ) -> Self {
         let computations = Arc::new(Semaphore::new(COMPUTATIONS_MAX));
         Self { shards, settings, overview, next_shard: Cell::new(0), computations }
-    }
-
-    /// Comes before any request can pass between this server and another side of its JetStream.
-    pub(super) fn give_request_ids(&self) {
-        self.shards.state.gives_request_ids.store(true, Ordering::Relaxed);
     }
 
     /// The settings in force.

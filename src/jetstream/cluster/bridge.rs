@@ -1,11 +1,11 @@
-//! Requests of an account for which an edge has no remote.
+//! Requests that may not reach all servers in their own account.
 //!
-//! A request travels in its own account, so it reaches one *part* of the JetStream: the hub with the edges that have a remote for the
-//! account, or one edge without. The server at which it enters the hub, or such an edge, sends it on to the other parts over the replication
+//! There a request is sure to reach one *part* of the JetStream: the hub with the edges that have a [path](Hello::paths) for the
+//! account, or one edge without. The first server of the hub, or of such an edge, sends it on to the other parts over the replication
 //! links. They treat it as any copy of a request, and the answer comes back by its [address](crate::jetstream::reply_address).
 //! Publishes, pulls and deliveries stay in their part, as on nats-server.
 //!
-//! A request may also arrive in its own account, or over two bridges: see [`super::duplicates`].
+//! A copy too many does no harm ([`super::duplicates`]), so a request is bridged whenever that may be needed. One without an id never is.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -18,13 +18,12 @@ use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::headers::with_field;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::{CATALOG, barred, place_key};
 use crate::jetstream::home::{Requester, post};
 use crate::jetstream::relay::{Passed, RelayMessage};
-use crate::jetstream::{Server, reply_address};
-use crate::shard::routing::request_ids;
+use crate::jetstream::reply_address;
+use crate::shard::routing::request_ids::RequestId;
 use crate::shard::service::{Outbox, Source};
 
 /// What an account may have in flight to one server. The meta group shares that link.
@@ -50,8 +49,9 @@ pub(super) enum BridgeMessage {
         subject: Vec<u8>,
         reply: Vec<u8>,
         cluster: String,
+        headers: Vec<u8>,
         payload: String,
-        id: Option<String>,
+        id: RequestId,
     },
     /// Back to who has sent one of the others, which has counted for so much.
     Received {
@@ -70,6 +70,7 @@ pub(super) struct Targets {
     /// The one that is expected to answer, if it is among them.
     pub(super) answerer: Option<ServerId>,
     all: Vec<ServerId>,
+    id: RequestId,
 }
 
 /// An answer that the server with this boot id is to publish.
@@ -92,14 +93,14 @@ pub(in crate::jetstream) fn bridge_answer(
     report(out, HomeReport::Answer(BridgedAnswer { boot, account, reply, answer }));
 }
 
-fn lacks_remote(server: &Hello, account: &str) -> bool {
-    server.record.is_observer && !server.remotes.contains(account)
+fn lacks_path(server: &Hello, account: &str) -> bool {
+    server.record.is_observer && !server.paths.contains(account)
 }
 
 /// Whether the messages of an account may not pass between this server and another.
 fn is_apart(peers: &Peers, other: ServerId, account: &str) -> bool {
     let Some((here, there)) = peers.hello(peers.me).zip(peers.hello(other)) else { return false };
-    here.record.cluster != there.record.cluster && (lacks_remote(here, account) || lacks_remote(there, account))
+    here.record.cluster != there.record.cluster && (lacks_path(here, account) || lacks_path(there, account))
 }
 
 /// The reply subject by which another server reaches the sender of a request that has come here.
@@ -110,17 +111,13 @@ pub(super) fn reply_at(peers: &Peers, other: ServerId, account: &str, reply: &[u
     own.map_or_else(|| reply.to_vec(), |own| reply_address::by_way_of(own.boot, reply))
 }
 
-/// The accounts in which a request travels. An imported one also does in that of its client.
-fn carriers<'a>(server: &'a Server, request: Passed<'_>) -> impl Iterator<Item = &'a str> + Clone + use<'a> {
-    let accounts = [Some(request.account), request.return_path().map(|path| path.account)];
-    accounts.into_iter().filter_map(|account| Some(&*server.accounts.get(account?)?.name))
-}
-
 impl BridgeMessage {
     fn bytes(&self) -> usize {
         // Both sides count alike, whatever their versions.
         128 + match self {
-            Self::Request { subject, reply, payload, .. } => subject.len() + reply.len() + payload.len(),
+            Self::Request { subject, reply, headers, payload, .. } => {
+                subject.len() + reply.len() + headers.len() + payload.len()
+            }
             Self::Answer { reply, answer, .. } => reply.len() + answer.len(),
             Self::Received { .. } => 0,
         }
@@ -161,16 +158,14 @@ impl Cluster {
     pub(super) fn bridge_targets(
         &self,
         context: &MetaContext<'_>,
-        source: Source,
         call: &Call<'_>,
         passed: Passed<'_>,
     ) -> Option<Targets> {
         let (peers, accounts) = (&self.peers, &context.server.accounts);
-        let may_bridge = !context.server.fences.is_route(source) && !context.server.membership.edges.is_empty();
-        let account = &*accounts.get(passed.account).filter(|_| may_bridge)?.name;
-        peers.hello(peers.me).filter(|own| !own.record.is_observer || lacks_remote(own, account))?;
-        let carriers = carriers(context.server, passed);
-        let is_cut_off = |id: &ServerId| carriers.clone().all(|it| is_apart(peers, *id, it));
+        let id = passed.id.filter(|id| !id.is_relayed() && !context.server.membership.edges.is_empty())?;
+        let account = &*accounts.get(passed.account)?.name;
+        peers.hello(peers.me).filter(|own| !own.record.is_observer || lacks_path(own, account))?;
+        let is_cut_off = |id: &ServerId| is_apart(peers, *id, account);
         let stream = |name: Option<&str>| self.directory.find(account, name?);
         let (asked, updated) = match call {
             Call::UpdateStream(name) => (None, stream(Some(name))),
@@ -182,25 +177,20 @@ impl Cluster {
         let replicas = asked.or(updated).into_iter().flat_map(|stream| stream.servers.iter().copied());
         let all =
             Vec::from_iter(BTreeSet::from_iter(peers.voters().map(|(id, _)| id).chain(replicas).filter(is_cut_off)));
-        (!all.is_empty() && (leader.is_none() || answerer.is_some())).then_some(Targets { answerer, all })
+        (!all.is_empty() && (leader.is_none() || answerer.is_some())).then_some(Targets { answerer, all, id })
     }
 
     /// Sends a request to other parts, unless it is refused.
     pub(super) fn bridge(
         &mut self,
         context: &mut MetaContext<'_>,
-        Targets { answerer, mut all }: Targets,
+        Targets { answerer, mut all, id }: Targets,
         requester: &Requester,
         passed: Passed<'_>,
     ) -> Result<(), ApiError> {
         let Some(account) = context.server.accounts.get(passed.account).map(|it| it.name.to_string()) else {
             return Ok(());
         };
-        let request_id = request_ids::id_in(passed.headers);
-        // It may arrive in its own account as well. Then it would run twice, and a refusal would be untrue.
-        if request_id.is_none() && Call::parse(passed.subject).is_some_and(|call| call.is_change()) {
-            return Ok(());
-        }
         let refusal = |id: ServerId| {
             let lacks_account = self.peers.hello(id).is_none_or(|it| !it.accounts.contains(&account));
             barred(context.server, requester, passed.headers)
@@ -217,8 +207,9 @@ impl Cluster {
                 subject: passed.subject.to_vec(),
                 reply: reply_address::by_way_of(self.peers.boot, passed.reply),
                 cluster: cluster.to_owned(),
+                headers: passed.headers.to_vec(),
                 payload: String::from_utf8_lossy(passed.payload).into_owned(),
-                id: request_id.map(str::to_owned),
+                id,
             };
             self.peers.advance_queue(to, account.clone(), Some(request), 0, context.out);
         }
@@ -231,15 +222,15 @@ impl Cluster {
             self.peers.send(from, &Message::Bridge(received), context.out);
         }
         match message {
-            BridgeMessage::Request { account: name, subject, reply, cluster, payload, id } => {
+            BridgeMessage::Request { account: name, subject, reply, cluster, headers, payload, id } => {
                 let call = Call::parse(&subject).filter(|_| self.peers.is_online(from));
                 let Some((account, call)) = context.server.accounts.number_of(&name).zip(call) else { return };
                 let key = call.at_home_of().map(|stream| place_key(&context.server.options, &name, stream.as_bytes()));
                 let shard = key.map_or(CATALOG, |key| context.places.of_key(key).0);
                 let [subject, reply, cluster, payload] = [&subject, &reply, cluster.as_bytes(), payload.as_bytes()];
-                let headers = &id.map(|id| with_field(b"", request_ids::HEADER, &id)).unwrap_or_default();
+                let (headers, id) = (&headers[..], Some(id.relayed(true)));
                 let request =
-                    RelayMessage::Request(Passed { account, subject, reply, path: b"", cluster, headers, payload });
+                    RelayMessage::Request(Passed { account, subject, reply, path: b"", cluster, headers, payload, id });
                 context.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
             }
             BridgeMessage::Received { account, bytes } => {

@@ -1,7 +1,7 @@
 //! Keeps a server from carrying out a request twice that reaches it in several ways.
 //!
-//! A request that is [bridged](super::bridge) also travels in its own account. That leads to the same server if the servers of an edge
-//! differ in their remotes, if a remote joins two edges, or while a reload changes one. All copies have the same [id](request_ids).
+//! A request that is [bridged](super::bridge) also travels in its own account. That may lead to the same server, as may imports on
+//! several sides, or two bridges. All copies have the same [id](crate::shard::routing::request_ids).
 
 use super::Fingerprint;
 use super::expiring::Expiring;
@@ -9,7 +9,7 @@ use crate::base::clock::Tick;
 use crate::jetstream::Server;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::relay::Passed;
-use crate::shard::routing::request_ids;
+use crate::shard::routing::request_ids::RequestId;
 
 /// How long a further copy of a request may take.
 const COPY_NS: i64 = 120_000_000_000;
@@ -31,10 +31,10 @@ impl RecentRequests {
         request: Passed<'_>,
     ) -> bool {
         // Imports and gateways give each copy another reply subject, and the bridge replaces what is no UTF-8 in its payload.
-        let by_id = |id: &str| {
-            Fingerprint::of_content(server, Passed { reply: id.as_bytes(), path: b"", payload: b"", ..request })
+        let by_id = |id: RequestId| {
+            Fingerprint::of_content(server, Passed { reply: &id.name(), path: b"", payload: b"", ..request })
         };
-        let Some(fingerprint) = request_ids::id_in(request.headers).and_then(by_id) else { return false };
+        let Some(fingerprint) = request.id.and_then(by_id) else { return false };
         let recent = if call.is_change() { &mut self.changes } else { &mut self.reads };
         recent.expire(now, drop);
         let is_duplicate = recent.has(fingerprint);

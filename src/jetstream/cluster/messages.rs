@@ -127,9 +127,9 @@ pub(super) struct Hello {
     /// It has imported a node of a cluster of nats-server, and not yet heard what becomes of that.
     #[serde(default)]
     pub(super) has_legacy: bool,
-    /// The accounts that have a remote in its configuration.
+    /// See [`Roster::paths`](crate::shard::service::Roster::paths).
     #[serde(default)]
-    pub(super) remotes: BTreeSet<String>,
+    pub(super) paths: BTreeSet<String>,
     /// Those that have JetStream in its configuration.
     pub(super) accounts: BTreeSet<String>,
 }

@@ -31,7 +31,7 @@
 //! | `handovers.rs`, `pulls.rs`, `failovers.rs` | clients and their pull requests wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs`, `oversized.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs`, `held_deletions.rs` | who answers a request that no home here does |
-//! | `bridge.rs`, `duplicates.rs` | requests of an account for which an edge has no remote |
+//! | `bridge.rs`, `duplicates.rs` | requests that may not reach all servers in their own account |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
 //! | `requesters.rs`, `update_barriers.rs`, `expiring.rs` | what is matched with a request: the client for its audit, the barrier of an update |
 
@@ -290,7 +290,7 @@ struct Profile {
     /// The last one that was sent.
     hello: Option<Hello>,
     tags: Vec<String>,
-    remotes: BTreeSet<String>,
+    paths: BTreeSet<String>,
     /// It has met the hub that it extends. That holds until a restart, or its last words could get it a vote.
     is_observer: bool,
     /// In the meta group, at the last turn.
@@ -394,7 +394,6 @@ impl Cluster {
             }
         }
         self.profile.tags = config.server_tags.clone();
-        self.profile.remotes = config.accounts_with_remotes.clone();
         switch_accounts(&mut self.profile.accounts, &switched);
         self.profile.untold_accounts.extend(switched.into_iter().filter(|_| self.profile.hello.is_some()));
         self.needs_review = true;
@@ -403,6 +402,7 @@ impl Cluster {
     pub(super) fn roster_changed(&mut self, context: &mut MetaContext<'_>, roster: &Roster) {
         (self.is_active, self.needs_review) = (true, true);
         self.profile.is_observer |= roster.extends_hub;
+        self.profile.paths.clone_from(&roster.paths);
         self.founding.roster_changed(context.now, roster);
         let names = roster.peers.iter().map(|peer| (peer.id, peer.name.clone()));
         self.tell_shards(context, self.membership.mode, &roster.cluster_name, names.collect());
@@ -1118,7 +1118,7 @@ impl Cluster {
             oversized: self.profile.oversized.own.clone(),
             is_leaving,
             has_left,
-            remotes: self.profile.remotes.clone(),
+            paths: self.profile.paths.clone(),
             has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
             accounts: BTreeSet::new(),

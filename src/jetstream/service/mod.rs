@@ -362,7 +362,7 @@ impl JetStream {
         let edge = mail.leaf_cluster().filter(|cluster| self.server.membership.edges.contains(*cluster));
         let cluster = edge.or_else(|| mail.client_cluster()).unwrap_or_default().as_bytes();
         let path = path.as_deref().unwrap_or_default();
-        let passed = Passed { account, subject, reply, path, cluster, headers, payload };
+        let passed = Passed { account, subject, reply, path, cluster, headers, payload, id: mail.request };
         if tag == REQUESTS || tag == cluster::TAG {
             let of_domain = self.domain_api.as_deref().and_then(|prefix| subject.strip_prefix(prefix));
             if let Some(call) = of_domain.filter(|call| BUCKETS.iter().any(|bucket| call.starts_with(bucket))) {

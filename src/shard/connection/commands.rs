@@ -197,7 +197,7 @@ impl Shard {
             argument_bytes,
             tail,
         };
-        if self.config.may_be_built_in(subject) || self.local.gives_request_ids() && is_for_all_servers(subject) {
+        if self.config.may_be_built_in(subject) || self.config.has_other_servers && is_for_all_servers(subject) {
             let publisher = self.router.count_publisher(&mut self.local, slot, &message);
             self.publish_rarely(io, slot, &publisher, &message, rules);
         } else {

@@ -19,11 +19,12 @@ use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::burst::{BurstSender, is_ordinary};
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Owned};
 use crate::shard::routing::deliver::{Publisher, Transit};
+use crate::shard::routing::request_ids::RequestId;
 use crate::shard::routing::system_requests::{is_of_system_user, is_system_only};
 use crate::shard::routing::traced::headers::{TraceOptions, without_destination};
 use crate::shard::routing::traced::{TraceRequest, Verdict};
 use crate::shard::service::Purpose;
-use crate::shard::service::purpose::depends_on_cluster;
+use crate::shard::service::purpose::{depends_on_cluster, is_for_all_servers};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Flow;
 use crate::shard::{Local, Shard};
@@ -110,9 +111,10 @@ impl Shard {
         self.local.conns[slot].count_publishes(&mut self.local.counters, count, bytes, self.local.now);
         let flow = Flow { in_msgs: count as u64, in_bytes: bytes as u64, ..Flow::default() };
         self.router.ledger.carry(provenance.from, account, flow);
-        let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
+        let neighbour = self.local.neighbour(slot);
+        let conn = neighbour.purpose_heard.map_or(slot, Purpose::routed_slot);
         let origin = Origin { shard: self.router.siblings.shard(), conn, cid: provenance.id };
-        Publisher { origin, here: Some(slot), echo: true }
+        Publisher { request: neighbour.request_heard, ..Publisher::new(origin, Some(slot)) }
     }
 
     /// Executes the command that `text` begins with. `block` is what it borrows from, if that can be shared.
@@ -192,9 +194,19 @@ impl Shard {
         let message =
             Message { subject, to, reply_bytes: reply.len(), header_bytes: routed.header_bytes, argument_bytes, tail };
         self.router.neighbours.pulls.count(descriptor.address.id(), account, &message);
-        let is_for_groups_only = routed.queues.contains(&GROUPS_ONLY);
-        let mut provenance =
-            Provenance { queues: Some(&routed.queues), reply_prefix, is_for_groups_only, ..provenance_of(&descriptor) };
+        let request = routed.queues.first().and_then(|name| RequestId::named(name));
+        self.local.neighbour(slot).request_heard = request.map(|id| id.relayed(descriptor.relays_requests()));
+        let queues = &routed.queues[usize::from(request.is_some())..];
+        let mut provenance = Provenance {
+            queues: Some(queues),
+            reply_prefix,
+            is_for_groups_only: queues.contains(&GROUPS_ONLY),
+            // Another hub gets it over the bridge. This copy could come first, and its answer would have no way back.
+            skips_hubs: descriptor.side == Side::Hub
+                && descriptor.shares_jetstream()
+                && is_for_all_servers(routed.subject),
+            ..provenance_of(&descriptor)
+        };
         if !routed.origin.is_empty() {
             provenance.origin = routed.origin;
         }
@@ -203,6 +215,7 @@ impl Shard {
         } else {
             self.publish_with_headers(io, slot, account, &message, &provenance);
         }
+        self.local.neighbour(slot).request_heard = None;
         self.rebuilt = rebuilt;
     }
 

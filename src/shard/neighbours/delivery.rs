@@ -19,6 +19,7 @@ use crate::shard::links::batch::{BurstTarget, MessageFlags, QueueNames};
 use crate::shard::links::masks::SiblingPos;
 use crate::shard::routing::account::remote::RemoteInterest;
 use crate::shard::routing::deliver::{Publisher, Transit, without_headers};
+use crate::shard::routing::request_ids::RequestId;
 use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{Purpose, is_pull, may_leave};
@@ -96,7 +97,8 @@ impl Router {
         let Provenance { origin, reply_prefix, .. } = *provenance;
         let mut recipients = recipients.peekable();
         let has_any = recipients.peek().is_some();
-        let mut itineraries: SmallVec<[(SiblingPos, Names<'a>); 2]> = SmallVec::new();
+        let request = publisher.request.map(RequestId::name);
+        let mut itineraries: SmallVec<[(SiblingPos, Names<'_>); 2]> = SmallVec::new();
         let mut queues = Names::new();
         while let Some((descriptor, queue)) = recipients.next() {
             if let Some(queue) = queue.filter(|_| queues.len() < NAMES_MAX) {
@@ -107,6 +109,9 @@ impl Router {
             }
             if provenance.is_for_groups_only {
                 queues.push(GROUPS_ONLY);
+            }
+            if let Some(request) = request.as_ref().filter(|_| descriptor.takes_request_ids()) {
+                queues.insert(0, request);
             }
             if let Some(pos) = self.siblings.find(descriptor.shard) {
                 let open = itineraries.iter().position(|(of, names)| *of == pos && names.len() < NAMES_MAX);

@@ -130,6 +130,8 @@ pub(crate) struct LeafSettings {
     pub(crate) is_isolated: bool,
     /// Both servers belong to one JetStream, whose requests cross here.
     pub(crate) shares_jetstream: bool,
+    /// The other server knows [`request_ids`](crate::shard::routing::request_ids).
+    pub(crate) takes_request_ids: bool,
     /// Who it has logged in as.
     pub(crate) user: Arc<UserInfo>,
     /// What its CONNECT has said; empty for one that was dialled.

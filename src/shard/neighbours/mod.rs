@@ -61,6 +61,7 @@ use self::pings::Unanswered;
 use self::received_interest::Heard;
 use self::replies::Replies;
 use self::sent_interest::Audience;
+use super::routing::request_ids::RequestId;
 use super::service::Purpose;
 use super::slots::ConnSlot;
 use super::snapshot::{ConnKind, ConnSnapshot};
@@ -102,6 +103,8 @@ pub(crate) struct Neighbour {
     /// Of the messages that it sends now, and of the last one that it was sent.
     purpose_heard: Option<Purpose>,
     purpose_told: Option<Purpose>,
+    /// Of the message that is being routed.
+    request_heard: Option<RequestId>,
     /// This server is leaving, and has asked whether so many messages have arrived: their number, and when.
     farewell: Option<(u64, u64)>,
 }
@@ -119,6 +122,7 @@ impl Neighbour {
             last_account: None,
             purpose_heard: None,
             purpose_told: None,
+            request_heard: None,
             farewell: None,
         }
     }

@@ -117,7 +117,7 @@ impl Shard {
         target: BurstTarget,
         burst: &Burst<'_>,
     ) {
-        let publisher = Publisher { origin, here: None, echo: true };
+        let publisher = Publisher::new(origin, None);
         match target {
             BurstTarget::Subscriptions { wants_503 } => {
                 let sender = BurstSender::server(account, publisher, &Provenance::OWN);

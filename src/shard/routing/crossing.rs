@@ -404,18 +404,20 @@ impl Shard {
         for leg in legs.iter_mut().filter(|_| provenance.is_for_groups_only) {
             leg.destinations = Rc::new(leg.destinations.groups_only());
         }
-        let transit = Transit { message: &message, ..transit };
+        let publisher = self.router.identify(&self.local, transit);
+        let transit = Transit { publisher: &publisher, message: &message, ..transit };
         let mut spread = self.router.publish_on(&mut self.local, transit, &legs, status);
         if !matches!(provenance.from, Side::Route | Side::Gateway) && !provenance.is_for_groups_only {
-            let own = Provenance { shares_jetstream: provenance.shares_jetstream, ..Provenance::OWN };
             // A hub gives each server of the cluster its own copy, which goes neither to the others nor up again.
             let provenance = match *provenance {
                 Provenance { from: from @ Side::Hub, origin, .. } => {
-                    Provenance { from, origin, skips_hubs: self.local.cluster.name.is_some(), ..own }
+                    Provenance { from, origin, skips_hubs: self.local.cluster.name.is_some(), ..Provenance::OWN }
                 }
-                _ => own,
+                _ => Provenance::OWN,
             };
-            let (request, passes) = (Transit { provenance: &provenance, ..transit }, RefCell::default());
+            // The server before this one may lack the import.
+            let publisher = &Publisher { request: publisher.request.map(|id| id.relayed(false)), ..publisher };
+            let (request, passes) = (Transit { publisher, provenance: &provenance, ..transit }, RefCell::default());
             spread += self.router.ask_services(&mut self.local, request, status, Caller::Client, Chain::new(&passes));
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
@@ -624,7 +626,6 @@ impl Router {
                 && (reply.is_some() || publisher.origin.purpose().is_none())
                 && self.measure(local, (id, reply.as_mut()), (account, &requester), service, message);
             let request = Owned::request(message, reply.as_deref().unwrap_or_default(), &requester);
-            let request = self.identify_imported(local, transit.provenance, service.to, &subject, request);
             let request = request.message(message.subject, message.to).redirected(&subject);
             let route = |router: &mut Self, local: &mut Local, request: &Message<'_>| {
                 router.send_return_path(service.to, request);
@@ -829,7 +830,7 @@ impl Local {
     pub(crate) fn described(&self, account: AccountNo, source: Source) -> Vec<u8> {
         let here = self.conns.get(source.conn).filter(|conn| conn.cid == source.cid).map(|_| source.conn);
         let acc = self.config.access.account(account).name.to_string();
-        let mut requester = self.requester(&Publisher { origin: source, here, echo: true }, acc, true);
+        let mut requester = self.requester(&Publisher::new(source, here), acc, true);
         requester.user.jwt = None;
         // The client chooses these, and they go to other servers with each of its requests.
         for text in [&mut requester.name, &mut requester.lang, &mut requester.ver].into_iter().flatten() {

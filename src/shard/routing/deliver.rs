@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use super::account::remote::{RemoteGroup, RemoteInterest};
 use super::account::{Destinations, QueueMembers};
-use super::request_ids::identify;
+use super::request_ids::RequestId;
 use crate::auth::{AccountNo, Looks, PermissionsId};
 use crate::base::subject::is_same;
 use crate::shard::connection::buffers::{Buffers, RunPart};
@@ -18,7 +18,7 @@ use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::neighbours::descriptor::{Provenance, Side};
 use crate::shard::rules::{Rule, broken};
-use crate::shard::service::purpose::may_leave;
+use crate::shard::service::purpose::{is_for_all_servers, may_leave};
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Router, Shard};
 use crate::wire::message::{Message, Tail};
@@ -110,12 +110,21 @@ impl<'a> Transit<'a> {
 }
 
 /// The publisher of a message, as deliveries need it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Publisher {
     pub(crate) origin: Origin,
     /// Slot of the publisher if it is on this shard.
     pub(crate) here: Option<ConnSlot>,
     pub(crate) echo: bool,
+    pub(crate) request: Option<RequestId>,
+}
+
+impl Publisher {
+    /// One that gets its own messages, and has given no id.
+    #[inline(always)]
+    pub(crate) fn new(origin: Origin, here: Option<ConnSlot>) -> Self {
+        Self { origin, here, echo: true, request: None }
+    }
 }
 
 impl Shard {
@@ -164,16 +173,17 @@ impl Shard {
     /// Sends a message of a service or of another server to everybody who wants it and may have it.
     #[inline]
     pub(crate) fn publish_from<I: Io>(&mut self, io: &mut I, transit: Transit<'_>) -> Spread {
-        let mut publish = |shard: &mut Self, transit: Transit<'_>| {
-            let Transit { account, message, provenance, .. } = transit;
-            let account = &mut shard.router.accounts[account];
-            if account.crosses || provenance.is_for_groups_only || provenance.is_for_whole_cluster() {
-                return shard.publish_across(io, transit, Status::Unwanted);
-            }
-            let destinations = account.destinations(message.destination());
-            shard.publish_along(io, transit, &destinations, false)
-        };
-        if self.local.gives_request_ids() { identify(self, transit, publish) } else { publish(self, transit) }
+        let Transit { account, message, provenance, .. } = transit;
+        let account = &mut self.router.accounts[account];
+        if account.crosses
+            || provenance.is_for_groups_only
+            || provenance.is_for_whole_cluster()
+            || is_for_all_servers(message.destination())
+        {
+            return self.publish_across(io, transit, Status::Unwanted);
+        }
+        let destinations = account.destinations(message.destination());
+        self.publish_along(io, transit, &destinations, false)
     }
 
     /// Sends a message to all its destinations, in an account that shares nothing with others.
@@ -302,8 +312,7 @@ impl Shard {
         let (account, wants_503) = (conn.account, conn.options.no_responders && message.reply_bytes != 0);
         let inquiry = wants_503.then(|| self.router.inquiries.open(publisher.origin, account, message));
         let status = inquiry.map_or(Status::Unwanted, Status::Inquiry);
-        let transit = Transit::own(account, publisher, message);
-        let spread = identify(self, transit, |shard, transit| shard.publish_across(io, transit, status));
+        let spread = self.publish_across(io, Transit::own(account, publisher, message), status);
         if let Some(inquiry) = inquiry
             && (spread.taken > 0 || spread.sent == 0)
         {
@@ -345,7 +354,7 @@ impl Router {
     pub(super) fn publisher(&self, local: &Local, slot: ConnSlot) -> Publisher {
         let conn = &local.conns[slot];
         let origin = Origin { shard: self.siblings.shard(), conn: slot, cid: conn.cid };
-        Publisher { origin, here: Some(slot), echo: conn.options.echo }
+        Publisher { echo: conn.options.echo, ..Publisher::new(origin, Some(slot)) }
     }
 
     /// How many members of a queue group on other servers have the same chance of a message as each one here.
@@ -649,7 +658,7 @@ impl Local {
                     || self.system.as_ref().is_some_and(|system| system.take(slot, publisher.origin, message));
             }
             debug_assert_eq!(sub.conn, ConnSlot::SERVICE, "a subscription goes with its connection");
-            return self.intake.take(slot, publisher.origin, message);
+            return self.intake.take(slot, publisher, message);
         };
         if conn.obstacle(sub, message, publisher, &mut self.looks).is_some() {
             return false;

@@ -72,7 +72,7 @@ impl Shard {
     ) {
         let here = (origin.shard == self.router.siblings.shard()).then_some(origin.conn);
         let conn = here.and_then(|slot| self.local.conns.get(slot)).filter(|conn| conn.cid == origin.cid);
-        let publisher = Publisher { origin, here, echo: conn.is_none_or(|conn| conn.options.echo) };
+        let publisher = Publisher { echo: conn.is_none_or(|conn| conn.options.echo), ..Publisher::new(origin, here) };
         let transit = || Transit::own(account, &publisher, message);
         if flags.remote {
             return self.router.follow_itinerary(&mut self.local, transit(), queues);

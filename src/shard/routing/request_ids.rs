@@ -1,91 +1,93 @@
-//! Ids for the requests of a JetStream with edges, where one may reach a server in several ways.
+//! Ids by which JetStream knows the copies of one request.
 //!
-//! Neither content nor reply subject tells a copy from an equal request, so the first server that a request passes adds a header. Pulls and
-//! direct gets go to one server in one way, and get none. Nor does a request without room for it: a message above `max_payload` would close
-//! a leafnode connection. A change without an id is not bridged, and so goes one way only. A later server must not make up for a missing
-//! id, as the request may have run without it.
+//! Across leafnodes a request may reach a server in several ways, and neither content nor reply subject tells a copy from an equal request.
+//! So the first Leat gives it an id, whether or not it has JetStream. It gives one to any message for an imported service too: further imports, here
+//! or on other servers, may turn that into such a request.
+//!
+//! The id is no part of the message. It stays with the [`Publisher`] through imports, and other Leats get it as the name of the first queue group.
+//! A nats-server on the way leaves the request without one. No later server makes up for that, as the request may have run by then.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::num::NonZeroU64;
 
-use super::crossing::Owned;
-use super::deliver::Transit;
-use super::traced::headers::with_field;
-use crate::auth::AccountNo;
-use crate::shard::neighbours::descriptor::{Provenance, Side};
+use data_encoding::HEXLOWER;
+
+use super::deliver::{Publisher, Transit};
+use crate::shard::neighbours::descriptor::Side;
 use crate::shard::service::purpose::is_for_all_servers;
-use crate::shard::{Local, Router, Shard};
-use crate::wire::headers::header_value;
-use crate::wire::message::Message;
+use crate::shard::{Local, Router};
 
-pub(crate) const HEADER: &str = "Leat-Request-Id";
-const DIGITS: usize = 16;
+const PREFIX: &[u8] = b"_request_";
+const NAME_BYTES: usize = PREFIX.len() + 16;
+/// The one bit that is not random, and that each server sets for itself.
+const RELAYED: u64 = 1;
 
-/// The id in a block of headers, if it has the form of one.
-pub(crate) fn id_in(headers: &[u8]) -> Option<&str> {
-    let id = header_value(headers, HEADER).filter(|id| id.len() == DIGITS && id.iter().all(u8::is_ascii_hexdigit))?;
-    str::from_utf8(id).ok()
-}
+/// See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct RequestId(pub(crate) NonZeroU64);
 
-fn has_id(message: &Message<'_>) -> bool {
-    id_in(message.headers()).is_some()
-}
+impl RequestId {
+    fn random() -> Self {
+        Self(NonZeroU64::new(fastrand::u64(2..) & !RELAYED).expect("it is at least 2"))
+    }
 
-impl Local {
-    #[inline(always)]
-    pub(crate) fn gives_request_ids(&self) -> bool {
-        self.shared.gives_request_ids.load(Relaxed)
+    /// Whether another server of this JetStream has had the request, and has sent it on to the parts that it cannot reach by itself.
+    pub(crate) fn is_relayed(self) -> bool {
+        self.0.get() & RELAYED != 0
+    }
+
+    pub(crate) fn relayed(self, is_relayed: bool) -> Self {
+        NonZeroU64::new(self.0.get() & !RELAYED | u64::from(is_relayed)).map_or(self, Self)
+    }
+
+    /// As other servers get it; the same for all copies.
+    pub(crate) fn name(self) -> [u8; NAME_BYTES] {
+        let mut name = [0; NAME_BYTES];
+        let (prefix, digits) = name.split_at_mut(PREFIX.len());
+        prefix.copy_from_slice(PREFIX);
+        HEXLOWER.encode_mut(&self.relayed(false).0.get().to_be_bytes(), digits);
+        name
+    }
+
+    /// `None` for the name of a queue group.
+    pub(crate) fn named(name: &[u8]) -> Option<Self> {
+        let digits = name.strip_prefix(PREFIX).filter(|_| name.len() == NAME_BYTES)?;
+        u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok().and_then(NonZeroU64::new).map(Self)
     }
 }
 
 impl Router {
-    /// Whether a subject is that of such a request, in its own account or in one that it imports from.
-    fn needs_id(&self, account: AccountNo, subject: &[u8]) -> bool {
-        let crossings = self.config.access.account(account).crossings.iter();
-        let mut services = crossings.flat_map(|crossings| crossings.services.matching(subject));
-        is_for_all_servers(subject) || services.any(|service| is_for_all_servers(&service.carry(subject)))
-    }
-
-    fn with_new_id(&self, account: AccountNo, message: &Message<'_>) -> Option<Owned> {
-        let id = format!("{:0DIGITS$x}", fastrand::u64(..));
-        let (body, header_bytes) = with_field(message.body(), message.header_bytes, HEADER, id.as_bytes());
-        (body.len() - 2 <= self.config.max_payload_of(account))
-            .then(|| Owned::with_body(body, header_bytes, message.reply()))
-    }
-
-    /// Gives an id to what a chain of imports has only now made such a request.
-    pub(super) fn identify_imported(
-        &self,
-        local: &Local,
-        provenance: &Provenance<'_>,
-        account: AccountNo,
-        subject: &[u8],
-        request: Owned,
-    ) -> Owned {
-        let message = request.message(subject, b"");
-        let is_first = local.gives_request_ids() && !provenance.shares_jetstream;
-        let lacks_id = is_first && is_for_all_servers(subject) && !has_id(&message);
-        lacks_id.then(|| self.with_new_id(account, &message)).flatten().unwrap_or(request)
+    /// The publisher of a message, with a new id if that is due.
+    pub(super) fn identify(&self, local: &Local, transit: Transit<'_>) -> Publisher {
+        let Transit { account, publisher, message, provenance } = transit;
+        let is_only_copy = match provenance.from {
+            Side::Own | Side::Spoke => true,
+            // A hub gives each server of a cluster its own.
+            Side::Hub => local.cluster.name.is_none(),
+            Side::Route | Side::Gateway => false,
+        };
+        let enters_jetstream = || is_for_all_servers(message.destination()) && !provenance.shares_jetstream;
+        let crossings = self.config.access.account(account).crossings.as_ref();
+        let is_imported = || crossings.is_some_and(|it| !it.services.matching(message.destination()).is_empty());
+        let is_due = self.config.has_other_servers
+            && is_only_copy
+            && publisher.request.is_none()
+            && publisher.origin.may_request()
+            && (enters_jetstream() || is_imported());
+        if is_due { Publisher { request: Some(RequestId::random()), ..*publisher } } else { *publisher }
     }
 }
 
-/// Has a message published with an id, if it needs one.
-#[inline(never)]
-pub(super) fn identify<T>(
-    shard: &mut Shard,
-    transit: Transit<'_>,
-    publish: impl FnOnce(&mut Shard, Transit<'_>) -> T,
-) -> T {
-    let Transit { account, message, provenance, .. } = transit;
-    if !shard.local.gives_request_ids() || !shard.router.needs_id(account, message.destination()) {
-        return publish(shard, transit);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_is_told_from_a_queue_group_and_is_the_same_for_all_copies() {
+        let id = RequestId::random();
+        assert!(!id.is_relayed() && id.relayed(true).is_relayed());
+        assert_eq!(RequestId::named(&id.relayed(true).name()), Some(id));
+        for group in ["workers", "_request_", "_request_1", "_request_0000000000000000", "_request_000000000000000g"] {
+            assert_eq!(RequestId::named(group.as_bytes()), None, "{group}");
+        }
     }
-    let came_with_id = has_id(message);
-    // A client may repeat a request with the headers that it has seen.
-    let is_first =
-        provenance.from == Side::Own || provenance.from.is_leaf() && !provenance.shares_jetstream && !came_with_id;
-    let identified = is_first.then(|| shard.router.with_new_id(account, message)).flatten();
-    let message = &identified.as_ref().map_or(*message, |it| it.message(message.subject, message.to));
-    // Another hub gets it over the bridge. This copy could come first, and its answer would have no way back.
-    let skips_hubs = provenance.skips_hubs || provenance.from == Side::Hub && came_with_id;
-    publish(shard, Transit { message, provenance: &Provenance { skips_hubs, ..*provenance }, ..transit })
 }

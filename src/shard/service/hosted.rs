@@ -490,7 +490,7 @@ impl Shard {
             let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
             let tail = Tail::Joined(&tail);
             let status = Message { subject: reply, to: b"", reply_bytes: 0, header_bytes, argument_bytes, tail };
-            let publisher = Publisher { origin: Source::of_service(self.id()), here: None, echo: true };
+            let publisher = Publisher::new(Source::of_service(self.id()), None);
             self.publish_for(io, Transit::own(account, &publisher, &status));
         } else {
             self.router.no_responders(&mut self.local, account, source, subject, reply);
@@ -501,7 +501,7 @@ impl Shard {
     pub(crate) fn post<I: Io>(&mut self, io: &mut I, letter: &RecordedMessage<'_>) -> bool {
         let RecordedMessage { account, group, ref message, flow, purpose, .. } = *letter;
         let origin = Source { shard: self.id(), conn: purpose.slot(), cid: flow };
-        let publisher = Publisher { origin, here: None, echo: true };
+        let publisher = Publisher::new(origin, None);
         let transit = Transit::own(account, &publisher, message);
         if group.is_empty() {
             return self.publish_for(io, transit);
@@ -524,7 +524,7 @@ impl Shard {
     #[inline(never)]
     fn post_burst<I: Io>(&mut self, io: &mut I, model: &RecordedMessage<'_>, actions: &mut Actions<'_>) {
         let origin = Source { shard: self.id(), conn: model.purpose.slot(), cid: model.flow };
-        let publisher = Publisher { origin, here: None, echo: true };
+        let publisher = Publisher::new(origin, None);
         while let Some(burst) = actions.take_burst(model, &mut Shapes::new()) {
             BurstSender::server(model.account, publisher, &Provenance::OWN).route(self, io, &burst);
         }
@@ -546,7 +546,7 @@ impl Shard {
         };
         if !mask.is_empty() {
             let here = (source.shard == own && self.local.has(source.conn, source.cid)).then_some(source.conn);
-            self.router.feed(&mut self.local, &Publisher { origin: source, here, echo: true }, mask);
+            self.router.feed(&mut self.local, &Publisher::new(source, here), mask);
             let block = (said.len() > INLINE_BODY_MAX).then(|| Bytes::copy_from_slice(said));
             for pos in mask.iter() {
                 self.router.siblings.open(pos).push_relay(source, said, block.as_ref());

@@ -12,6 +12,8 @@ use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::base::parts::append_parts;
 use crate::shard::Router;
+use crate::shard::routing::deliver::Publisher;
+use crate::shard::routing::request_ids::RequestId;
 use crate::shard::slots::SubSlot;
 use crate::wire::burst::Burst;
 use crate::wire::message::{Message, Tail};
@@ -63,9 +65,23 @@ struct IntakeEntry {
 
 #[derive(Debug)]
 enum Kind {
-    Message { account: AccountNo, tag: u64, subject_bytes: u32, shown_bytes: u32, reply_bytes: u32, header_bytes: u32 },
-    Burst { account: AccountNo, tag: u64, table_bytes: usize },
-    Relay { from: u16 },
+    Message {
+        account: AccountNo,
+        tag: u64,
+        subject_bytes: u32,
+        shown_bytes: u32,
+        reply_bytes: u32,
+        header_bytes: u32,
+        request: Option<RequestId>,
+    },
+    Burst {
+        account: AccountNo,
+        tag: u64,
+        table_bytes: usize,
+    },
+    Relay {
+        from: u16,
+    },
     Note(Note),
 }
 
@@ -104,7 +120,8 @@ impl Intake {
 
     /// Takes a message for the subscription in `slot`, if that is for it.
     #[inline(never)]
-    pub(crate) fn take(&mut self, slot: SubSlot, source: Source, message: &Message<'_>) -> bool {
+    pub(crate) fn take(&mut self, slot: SubSlot, publisher: &Publisher, message: &Message<'_>) -> bool {
+        let Publisher { origin: source, request, .. } = *publisher;
         let Some((account, tag)) = self.addressee(slot, source) else { return false };
         let body = message.body();
         let (headers, payload) = body[..body.len() - 2].split_at(message.header_bytes);
@@ -113,7 +130,7 @@ impl Intake {
         let shown = if message.to.is_empty() { b"" } else { message.subject };
         let [subject_bytes, shown_bytes, reply_bytes, header_bytes] =
             [subject, shown, reply, headers].map(|part| part.len() as u32);
-        let kind = Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes };
+        let kind = Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes, request };
         let Waiting { bytes, blocks, entries } = &mut self.waiting;
         if let Tail::Shared { body, .. } = message.tail {
             append_parts(bytes, [subject, shown, reply]);
@@ -195,7 +212,7 @@ impl Waiting {
         let (mut entries, mut row) = (self.entries.iter(), Vec::with_capacity(self.entries.len().min(ROW_MAX)));
         while let Some(&IntakeEntry { source, ref kind, bytes }) = entries.next() {
             match *kind {
-                Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes } => {
+                Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes, request } => {
                     let [subject, shown, reply] =
                         [subject_bytes, shown_bytes, reply_bytes].map(|bytes| part(bytes as usize));
                     let shown = (!shown.is_empty()).then_some(ShownSubject(shown));
@@ -215,6 +232,7 @@ impl Waiting {
                         reply,
                         headers,
                         payload,
+                        request,
                         awaited,
                         replies,
                     };
@@ -234,6 +252,7 @@ impl Waiting {
                             reply,
                             headers,
                             payload,
+                            request: None,
                             awaited,
                             replies,
                         }

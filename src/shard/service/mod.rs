@@ -117,6 +117,8 @@ pub struct ServiceMessage<'a> {
     pub(crate) headers: &'a [u8],
     /// Its payload, without headers.
     pub payload: &'a [u8],
+    /// What the copies of a request have in common.
+    pub(crate) request: Option<super::routing::request_ids::RequestId>,
     /// The requests that this shard has passed through imports.
     pub(crate) awaited: Option<&'a Awaited>,
     /// The ways back to other clusters that this shard has noted.

@@ -1,5 +1,7 @@
 //! What a service knows of the servers with which it can replicate.
 
+use std::collections::BTreeSet;
+
 use crate::base::server_id::ServerId;
 
 /// The Leats with JetStream of this server's domain, in its cluster and behind its gateways.
@@ -19,6 +21,8 @@ pub struct Roster {
     pub may_be_seed: bool,
     /// It joins the JetStream of its hub, whose servers are not among the peers.
     pub extends_hub: bool,
+    /// The accounts in which all requests to JetStream now pass between this edge and the hub itself.
+    pub paths: BTreeSet<String>,
     /// Those to which there is a route, a gateway or a link now, ordered by id, without this server. The link follows.
     pub peers: Vec<Peer>,
 }

@@ -237,9 +237,8 @@ impl Node {
             is_clustered: true,
             have_all_answered,
             expects_peers,
-            may_be_seed: false,
-            extends_hub: false,
             peers,
+            ..Roster::default()
         };
         server
             .shards()

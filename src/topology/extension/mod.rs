@@ -62,6 +62,8 @@ pub(super) struct Terms {
     pub(super) jetstream: Option<JetStreamId>,
     /// Servers are missing that may have one.
     pub(super) is_undecided: bool,
+    /// It extends a further hub.
+    pub(super) is_edge: bool,
     pub(super) crossing: Crossing,
 }
 
@@ -95,6 +97,8 @@ pub(super) struct Extension {
     /// The JetStream of the hub, where this server uses that and has none itself.
     borrowed: RefCell<Option<JetStreamId>>,
     hub_answered: Notify,
+    /// The remotes that make up [`Roster::paths`](crate::shard::service::Roster::paths).
+    paths: RefCell<Vec<Remote>>,
     edges: RefCell<Edges>,
     tunnels: RefCell<BTreeMap<u64, Tunnel>>,
 }
@@ -133,8 +137,8 @@ fn subject_of(server: &str) -> String {
 
 impl Extension {
     pub(super) fn start(node: Rc<Node>, links: Rc<Links>) -> Rc<Self> {
-        let (started, hubs, borrowed, hub_answered, edges, tunnels) = Default::default();
-        let this = Rc::new(Self { node, links, started, hubs, borrowed, hub_answered, edges, tunnels });
+        let (started, hubs, borrowed, hub_answered, paths, edges, tunnels) = Default::default();
+        let this = Rc::new(Self { node, links, started, hubs, borrowed, hub_answered, paths, edges, tunnels });
         this.tell_links();
         if this.awaits_hub() && this.node.settings().info.jetstream {
             tracing::info!(
@@ -157,10 +161,6 @@ impl Extension {
         };
         let is_same = terms.jetstream.as_ref().is_some_and(|hub| hub.is_same(&own));
         let requests = terms.crossing.requests && is_same;
-        // Those that name the domain cross in any case.
-        if is_same {
-            self.node.give_request_ids();
-        }
         if !options.extending_remotes().any(|it| it.connects_as(remote)) {
             return Crossing { tunnels: false, requests };
         }
@@ -186,6 +186,17 @@ impl Extension {
             self.hub_answered.notify_one();
         }
         Crossing { tunnels, requests }
+    }
+
+    /// Takes whether all requests of a remote's account now pass between this server and the hub itself.
+    pub(super) fn set_path(&self, remote: &Remote, is_open: bool) {
+        let mut paths = self.paths.borrow_mut();
+        match paths.iter().position(|known| known.connects_as(remote)) {
+            None if is_open => paths.push(remote.clone()),
+            Some(place) if !is_open => drop(paths.swap_remove(place)),
+            _ => return,
+        }
+        self.hub_answered.notify_one();
     }
 
     /// Why this server extends no hub, if it does not.
@@ -232,7 +243,8 @@ impl Extension {
             services::clear_conflict(&self.node, HUB);
         }
         let (have_all_answered, extends_hub) = (has_jetstream && !self.awaits_hub(), self.is_edge());
-        self.links.follow_leafnodes(Reach { have_all_answered, extends_hub, ..Reach::default() });
+        let paths = self.paths.borrow().iter().map(|remote| remote.account.clone()).collect();
+        self.links.follow_leafnodes(Reach { have_all_answered, extends_hub, paths, ..Reach::default() });
     }
 
     /// `None` while its routes may yet lead to a JetStream other than the hub's.
@@ -297,9 +309,6 @@ impl Extension {
         };
         let Some((own, theirs)) = self.introduction().zip(Introduction::read(json)) else { return };
         let is_same = own.jetstream.is_same(&theirs.jetstream);
-        if own.jetstream.obstacle(&theirs.jetstream).is_none() {
-            self.node.give_request_ids();
-        }
         // Any voter may come to lead, and has to know observers then.
         let has_observers = self.node.overview().meta_group.is_some_and(|it| it.1 >= ClusterVersion::OBSERVERS);
         let invites = if self.is_edge() { is_same && own.id < theirs.id } else { has_observers };

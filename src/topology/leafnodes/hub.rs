@@ -158,6 +158,7 @@ impl Hub {
             ws_connect_urls: overview.of_all(|urls| &urls.websocket),
             ip,
             info_on_connect: true,
+            takes_request_ids: true,
             ..Info::of(&settings)
         }
     }
@@ -221,6 +222,7 @@ impl Hub {
         let has_had_jetstream = !overview.clustered_domains.is_empty();
         Some(Terms {
             is_undecided: jetstream.is_none() && (lacks_servers || has_had_jetstream),
+            is_edge: overview.roster.extends_hub,
             jetstream,
             crossing: peer.crossing,
         })
@@ -448,6 +450,7 @@ fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
         permitted: permitted(grant),
         denied: Flows { imports: Vec::new(), exports: connect.deny_pub },
         may_extend: connect.may_extend,
+        takes_request_ids: connect.takes_request_ids,
         crossing: Crossing::default(),
     }
 }

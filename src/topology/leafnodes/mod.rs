@@ -73,6 +73,8 @@ struct Connect {
     remote_account: String,
     /// It wants the [terms](super::extension::Terms) of the hub. Only Leat says so.
     may_extend: bool,
+    /// It knows [`request_ids`](crate::shard::routing::request_ids). Only Leat says so.
+    takes_request_ids: bool,
     /// Only gateways name one.
     gateway: String,
     /// Only clients name one.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use crate::auth::{AccountNo, UserInfo, UserLimits};
+use crate::base::subject::{is_subset, overlaps};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::config::leafnodes::domains::CLIENT_SUBJECTS;
 use crate::shard::neighbours::handover::{Event, Instruction, LeafSettings, LinkSettings, Role};
@@ -47,6 +48,7 @@ pub(super) struct Peer {
     pub(super) denied: Flows<Vec<String>>,
     /// The two sides may become one JetStream.
     pub(super) may_extend: bool,
+    pub(super) takes_request_ids: bool,
     pub(super) crossing: Crossing,
 }
 
@@ -87,6 +89,20 @@ impl Peer {
         Joined { peer: self, events, label, tls, node: node.clone(), adopted, link_settings }
     }
 
+    /// Whether no rule keeps any request to JetStream from crossing, in either direction.
+    pub(super) fn passes_all_requests(&self) -> bool {
+        let of_domain = (!self.domain.is_empty()).then(|| format!("$JS.{}.API.>", self.domain));
+        let passes = |requests: &str| {
+            let covers = |it: &SubjectRule| it.queue.is_none() && is_subset(requests.as_bytes(), it.subject.as_bytes());
+            let permitted = [&self.permitted.imports, &self.permitted.exports];
+            let denied = permitted.iter().flat_map(|rules| &rules.deny).map(|rule| &rule.subject);
+            let mut denied = denied.chain(&self.denied.imports).chain(&self.denied.exports);
+            permitted.iter().all(|rules| rules.allow.as_ref().is_none_or(|allowed| allowed.iter().any(covers)))
+                && !denied.any(|subject| overlaps(subject.as_bytes(), requests.as_bytes()))
+        };
+        self.crossing.requests && self.is_spoke && passes("$JS.API.>") && of_domain.as_deref().is_none_or(passes)
+    }
+
     fn link_settings(&self, settings: &Settings) -> LinkSettings {
         let options = &settings.options;
         let (link, limits) = (&options.leafnodes.link, settings.access.account(self.account).limits);
@@ -109,6 +125,7 @@ impl Peer {
                 is_spoke: self.is_spoke,
                 is_isolated: self.is_isolated || options.leafnodes.isolates,
                 shares_jetstream: self.crossing.requests,
+                takes_request_ids: self.takes_request_ids,
                 user: self.user.clone(),
                 version: self.version.clone(),
                 max_payload: least([Some(options.max_payload), limits.max_payload, self.limits.max_payload]),

@@ -98,8 +98,13 @@ impl Keeper {
             _ = stopped => {}
             () = self.keep(&mut connected) => {}
         }
+        self.close(connected, CloseReason::ClientClosed).await;
+    }
+
+    async fn close(&self, connected: Option<Joined>, reason: CloseReason) {
+        self.leafnodes.extension.set_path(&self.remote, false);
         if let Some(joined) = connected {
-            joined.close(CloseReason::ClientClosed).await;
+            joined.close(reason).await;
         }
     }
 
@@ -109,9 +114,7 @@ impl Keeper {
             if let Some((joined, seat)) = self.attempt().await {
                 self.attempts.succeed();
                 let reason = self.attend(connected.insert(joined), seat).await;
-                if let Some(joined) = connected.take() {
-                    joined.close(reason).await;
-                }
+                self.close(connected.take(), reason).await;
             }
             // Up to twice as long, so that the leafnodes of a hub that was lost do not all come back at once.
             let pause = self.leafnodes.node.settings().options.leafnodes.reconnect.mul_f64(1.0 + fastrand::f64());
@@ -193,6 +196,7 @@ impl Keeper {
         }
         let peer = Peer {
             may_extend,
+            takes_request_ids: info.takes_request_ids,
             crossing: self.leafnodes.extension.follow_hub(remote, &self.terms),
             permitted: permitted(&info).unwrap_or_default(),
             denied: Flows { imports: remote.deny_imports.clone(), exports: remote.deny_exports.clone() },
@@ -230,6 +234,7 @@ impl Keeper {
                 // As after a reload, which may have removed the account meanwhile.
                 reloads.mark_changed();
             }
+            self.leafnodes.extension.set_path(&self.remote, !self.terms.is_edge && joined.peer.passes_all_requests());
             let event = tokio::select! {
                 event = joined.events.recv() => event,
                 Ok(()) = changes.changed() => continue,
@@ -299,6 +304,7 @@ fn connect(attempt: &Attempt<'_>, nonce: &str) -> Result<Connect, String> {
         isolate: remote.requests_isolation,
         remote_account: remote.account.clone(),
         may_extend: attempt.settings.options.may_extend(),
+        takes_request_ids: true,
         ..Connect::default()
     };
     if let Some(login) = [&attempt.url].into_iter().chain(&remote.urls).find_map(|url| url.server.credentials.as_ref())

@@ -308,7 +308,7 @@ impl Routes {
             have_all_answered: have_all_answered && own.has_streams,
             expects_peers,
             may_be_seed,
-            extends_hub: false,
+            ..Reach::default()
         });
         self.changed.notify_waiters();
     }

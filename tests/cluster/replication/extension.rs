@@ -123,27 +123,6 @@ fn equal_requests_are_both_carried_out_while_only_some_servers_have_the_remote()
     assert_equal_purges_run(layout_with_one_remote(), &[("H", 1, 4), ("E", 4, 1)]);
 }
 
-#[test]
-fn equal_requests_are_both_carried_out_at_an_edge_that_accepts_leafnodes() {
-    assert_equal_purges_run(layout_with_listening_edge(None), &[("F", 4, 3)]);
-}
-
-/// Two single edges. `n3` accepts leafnodes and has no remote for the account. `n4` has one: to the hub, or to `n3` on `port`.
-fn layout_with_listening_edge(port: Option<u16>) -> Cluster {
-    let mut cluster = layout(&[1, 1]);
-    let mut edit = |server, from: &str, to: String| {
-        let top = &mut cluster.settings(server).top;
-        *top = top.replace(from, &to);
-    };
-    edit(3, "account: A }", "account: A, disabled: true }".to_owned());
-    edit(3, "reconnect: 1", format!("reconnect: 1, listen: \"127.0.0.1:{}\"", port.unwrap_or_else(free_port)));
-    if let Some(port) = port {
-        let remote = format!("{{ url: \"nats://A:x@127.0.0.1:{port}\", account: A }}");
-        edit(4, "account: A }", format!("account: A, disabled: true }}, {remote}"));
-    }
-    cluster
-}
-
 /// Of the edge, only `n3` has a remote for the account.
 fn layout_with_one_remote() -> Cluster {
     let mut cluster = layout(&[2]);
@@ -157,12 +136,8 @@ fn assert_equal_purges_run(mut cluster: Cluster, streams: &[(&str, usize, usize)
     cluster.await_healthy();
     for &(stream, near, far) in streams {
         let mut caller = cluster.caller(near);
-        if cluster.settings(near).cluster.is_some() {
-            create(&mut caller, stream, &json!({"num_replicas": 2}));
-            cluster.make_leader(stream, *servers_of(&info(&mut caller, stream)).last().expect("it has two"));
-        } else {
-            create(&mut caller, stream, &json!({"num_replicas": 1}));
-        }
+        create(&mut caller, stream, &json!({"num_replicas": 2}));
+        cluster.make_leader(stream, *servers_of(&info(&mut caller, stream)).last().expect("it has two"));
         info(&mut cluster.caller(far), stream);
         for (round, server) in [near, far].repeat(3).into_iter().enumerate() {
             caller.store(stream, &round.to_string());
@@ -184,32 +159,6 @@ fn each_request_is_carried_out_once_while_only_some_servers_of_an_edge_have_the_
     create(&mut cluster.caller(3), "E", &json!({"num_replicas": 2}));
     cluster.make_leader("E", 4);
     assert_one_answer_each(&cluster, &[(3, "H"), (4, "H"), (3, "E"), (1, "E")]);
-}
-
-#[test]
-fn each_request_is_carried_out_once_where_an_edge_without_a_remote_is_dialled() {
-    skip_on_peer("its system account carries all requests");
-    let mut cluster = layout_with_listening_edge(Some(free_port()));
-    (0..5).for_each(|number| cluster.restart(number));
-    cluster.await_healthy();
-    for (server, stream) in [(3, "E"), (4, "F")] {
-        create(&mut cluster.caller(server), stream, &json!({"num_replicas": 1}));
-    }
-    assert_one_answer_each(&cluster, &[(3, "F"), (4, "E"), (4, "F"), (1, "E")]);
-}
-
-#[test]
-fn each_request_is_carried_out_once_where_an_edge_has_remotes_to_the_hub_and_to_another_edge() {
-    skip_on_peer("its system account carries all requests");
-    let mut cluster = layout_with_listening_edge(Some(free_port()));
-    let top = &mut cluster.settings(4).top;
-    *top = top.replace(", disabled: true", "");
-    (0..5).for_each(|number| cluster.restart(number));
-    cluster.await_healthy();
-    for (server, stream) in [(1, "H"), (3, "E"), (4, "F")] {
-        create(&mut cluster.caller(server), stream, &json!({"num_replicas": 1}));
-    }
-    assert_one_answer_each(&cluster, &[(4, "H"), (4, "E"), (4, "F"), (3, "H"), (1, "E")]);
 }
 
 fn assert_one_answer_each(cluster: &Cluster, requests: &[(usize, &str)]) {

@@ -25,6 +25,7 @@ mod quorum;
 mod recovery;
 mod relocation;
 mod repair;
+mod request_paths;
 mod superclusters;
 mod switches;
 mod workers;

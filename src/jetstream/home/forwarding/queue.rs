@@ -58,7 +58,7 @@ pub(in crate::jetstream) struct Kept {
 impl Kept {
     pub(in crate::jetstream) fn of_message(kind: u64, mail: &ServiceMessage<'_>) -> Self {
         let ServiceMessage { account, source, subject, reply, headers, payload, .. } = *mail;
-        let passed = Passed { account, subject, reply, path: b"", cluster: b"", headers, payload };
+        let passed = Passed { account, subject, reply, path: b"", cluster: b"", headers, payload, id: None };
         let shown = mail.shown.map(|shown| shown.0.to_vec());
         Self { kind: Some(kind), shown, ..Self::new(source, passed, mail.return_path()) }
     }
@@ -93,12 +93,24 @@ impl Kept {
 
     pub(in crate::jetstream) fn as_message(&self, account: AccountNo, tag: u64, source: Source) -> ServiceMessage<'_> {
         let (Self { subject, reply, headers, payload, .. }, shown) = (self, self.shown.as_deref().map(ShownSubject));
-        ServiceMessage { account, tag, source, subject, shown, reply, headers, payload, awaited: None, replies: None }
+        ServiceMessage {
+            account,
+            tag,
+            source,
+            subject,
+            shown,
+            reply,
+            headers,
+            payload,
+            request: None,
+            awaited: None,
+            replies: None,
+        }
     }
 
     pub(in crate::jetstream) fn as_request(&self, account: AccountNo) -> Passed<'_> {
         let Self { subject, reply, cluster, headers, payload, .. } = self;
-        Passed { account, subject, reply, path: b"", cluster, headers, payload }
+        Passed { account, subject, reply, path: b"", cluster, headers, payload, id: None }
     }
 
     pub(super) fn purpose(&self) -> Option<Purpose> {

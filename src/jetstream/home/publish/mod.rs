@@ -165,6 +165,7 @@ impl WaitingPublish {
             reply,
             headers,
             payload,
+            request: None,
             awaited: None,
             replies: None,
         }

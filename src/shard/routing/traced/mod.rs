@@ -78,7 +78,7 @@ struct Visit {
     scope: Scope,
     account: AccountNo,
     tag: u64,
-    source: Source,
+    publisher: Publisher,
     subject: Vec<u8>,
     shown: Option<Vec<u8>>,
     reply: Vec<u8>,
@@ -207,7 +207,7 @@ impl Local {
             return is_only || self.deliver_logged(slot, message, publisher);
         }
         if conn == ConnSlot::SERVICE {
-            return self.put_off_visit(scope, slot, message, publisher.origin);
+            return self.put_off_visit(scope, slot, message, *publisher);
         }
         let sub = &self.subs[slot];
         let error = match self.conns[conn].obstacle(sub, message, publisher, &mut self.looks) {
@@ -231,12 +231,12 @@ impl Local {
         error.is_none()
     }
 
-    fn put_off_visit(&mut self, scope: Scope, slot: SubSlot, message: &Message<'_>, source: Source) -> bool {
-        let Some((account, tag)) = self.intake.addressee(slot, source) else { return false };
+    fn put_off_visit(&mut self, scope: Scope, slot: SubSlot, message: &Message<'_>, publisher: Publisher) -> bool {
+        let Some((account, tag)) = self.intake.addressee(slot, publisher.origin) else { return false };
         let (body, header_bytes) = headers::disabled(message.body(), message.header_bytes, scope.trace.max_payload);
         let (subject, reply) = (message.destination().to_vec(), message.reply().to_vec());
         let shown = (!message.to.is_empty()).then(|| message.subject.to_vec());
-        self.tracer.visits.push(Visit { scope, account, tag, source, subject, shown, reply, body, header_bytes });
+        self.tracer.visits.push(Visit { scope, account, tag, publisher, subject, shown, reply, body, header_bytes });
         true
     }
 
@@ -294,12 +294,13 @@ impl Shard {
         let mail = ServiceMessage {
             account: visit.account,
             tag: visit.tag,
-            source: visit.source,
+            source: visit.publisher.origin,
             subject: &visit.subject,
             shown: visit.shown.as_deref().map(ShownSubject),
             reply: &visit.reply,
             headers,
             payload,
+            request: visit.publisher.request,
             awaited: Some(&self.router.awaited),
             replies: Some(&self.router.neighbours.replies),
         };
@@ -325,7 +326,7 @@ impl Shard {
         if self.config.access.accounts().get(account).is_some() {
             let event = Owned::with_body([headers, payload, b"\r\n"].concat(), headers.len(), b"");
             let origin = Source { shard: self.id(), conn: Purpose::Publication.slot(), cid: 0 };
-            let publisher = Publisher { origin, here: None, echo: true };
+            let publisher = Publisher::new(origin, None);
             self.publish_for(io, Transit::own(account, &publisher, &event.message(subject, b"")));
         }
     }

@@ -1,0 +1,176 @@
+//! In one JetStream over leafnodes a request is carried out exactly once, whichever remotes and imports lead from its client to its stream.
+//!
+//! `n0` to `n2` are the hub, and later servers are single edges. Runs are counted where the stream is: the answer to a second one may
+//! have no way back.
+
+use serde_json::{Value, json};
+
+use super::{create, servers_of};
+use crate::support::cluster::{ATTEMPT, Caller, Cluster, ELECTION};
+use crate::support::{free_port, skip_on_peer, wait_until};
+
+const HUB: usize = 3;
+const MAX_PAYLOAD: usize = 4096;
+const ROUNDS: u64 = 40;
+
+/// The remotes of an edge: the server that each dials, the account, and further keys.
+type Remotes<'a> = &'a [(usize, &'a str, &'a str)];
+
+const SYSTEM: (usize, &str, &str) = (0, "SYS", "");
+
+/// With `imports`, account `B` has the API of `A` as `B.>`, and `C` has that as `C.>`.
+fn accounts(imports: bool) -> String {
+    let import = |from: &str, subject: &str, to: &str| {
+        let import = format!(r#"{{service: {{account: {from}, subject: "{subject}.>"}}, to: "{to}.>"}}"#);
+        import.repeat(imports.into())
+    };
+    let (of_b, of_c) = (import("A", "$JS.API", "B"), import("B", "B", "C"));
+    format!(
+        r#"accounts {{
+          A {{ jetstream: enabled, users: [{{user: A, password: x}}], exports: [{{service: "$JS.API.>"}}] }}
+          B {{ users: [{{user: B, password: x}}], imports: [{of_b}], exports: [{{service: "B.>"}}] }}
+          C {{ users: [{{user: C, password: x}}], imports: [{of_c}] }}
+          SYS {{ users: [{{user: SYS, password: x}}] }}
+        }}
+        system_account: SYS, no_auth_user: A, max_payload: {MAX_PAYLOAD}"#
+    )
+}
+
+fn layout(edges: &[Remotes<'_>], importing: &[usize]) -> Cluster {
+    skip_on_peer("it carries out a request once for each server that imports it");
+    let count = HUB + edges.len();
+    let ports = Vec::from_iter((0..count).map(|_| free_port()));
+    let mut cluster = Cluster::stopped(&Vec::from_iter([1, 2].into_iter().cycle().take(count)));
+    for (number, remotes) in [&[][..]; HUB].iter().chain(edges).enumerate() {
+        let remotes = Vec::from_iter(remotes.iter().map(|(to, account, keys)| {
+            format!(r#"{{ url: "nats://{account}:x@127.0.0.1:{}", account: {account}, {keys} }}"#, ports[*to])
+        }));
+        let settings = cluster.settings(number);
+        settings.top = format!(
+            "{}\nleafnodes {{ listen: \"127.0.0.1:{}\", reconnect: 1, remotes: [{}] }}",
+            accounts(importing.contains(&number)),
+            ports[number],
+            remotes.join(", ")
+        );
+        settings.routes.truncate(HUB);
+        if number >= HUB {
+            (settings.cluster, settings.jetstream) = (None, Some("extension_hint: will_extend".to_owned()));
+        }
+    }
+    cluster
+}
+
+/// Each of the `homes` gets a stream of its name, and `n1` is the home at the hub.
+fn start(mut cluster: Cluster, servers: usize, homes: &[usize]) -> Cluster {
+    cluster.settings(1).top += "\nserver_tags: [home]";
+    (0..servers).for_each(|number| cluster.restart(number));
+    cluster.await_healthy();
+    for &home in homes {
+        let placement = if home < HUB { json!({"tags": ["home"]}) } else { json!({"cluster": format!("n{home}")}) };
+        let config = json!({"num_replicas": 1, "placement": placement});
+        assert_eq!(servers_of(&create(&mut cluster.caller(1), &format!("n{home}"), &config)), [home]);
+    }
+    cluster
+}
+
+/// A client of the account on that server purges the stream at `home`, with equal requests of this body.
+fn assert_each_runs_once(cluster: &Cluster, (server, account): (usize, &str), home: usize, body: &str) {
+    let login = json!({"verbose": false, "headers": true, "no_responders": true, "user": account, "pass": "x"});
+    let mut caller = Caller::new(cluster[server].connect().login(&login));
+    let prefix = if account == "A" { "$JS.API" } else { account };
+    let (purge, inbox) = (format!("{prefix}.STREAM.PURGE.n{home}"), format!("purged.{server}.{home}"));
+    caller.client.subscribe(&inbox, "1");
+    wait_until("the stream answers", ELECTION, || {
+        caller.attempt(&purge, &[], body, ATTEMPT).is_some_and(|answer| answer["success"] == true)
+    });
+    let runs = || cluster[home].get_json("/jsz")["api"]["total"].as_u64().expect("a count");
+    let before = runs();
+    for _ in 0..ROUNDS {
+        caller.client.send(format!("PUB {purge} {inbox} {}\r\n{body}\r\n", body.len()));
+        let answer = std::iter::repeat_with(|| caller.client.next_msg()).find(|it| it.subject == inbox);
+        let answer: Value = serde_json::from_slice(&answer.expect("there is no end").payload).expect("a document");
+        assert_eq!(answer["success"], true, "{answer}");
+    }
+    assert_eq!(runs() - before, ROUNDS, "from {account} on n{server} to n{home}");
+}
+
+fn assert_all_reach_all(cluster: Cluster, servers: usize, account: &str, clients: &[usize], body: &str) {
+    let homes = Vec::from_iter([1].into_iter().chain(HUB..servers));
+    let cluster = start(cluster, servers, &homes);
+    for &server in clients {
+        homes.iter().for_each(|home| assert_each_runs_once(&cluster, (server, account), *home, body));
+    }
+}
+
+/// The second edge has remotes to the hub and to the first, which has none for the account.
+fn triangle() -> Cluster {
+    layout(&[&[SYSTEM], &[SYSTEM, (0, "A", ""), (3, "A", "")]], &[])
+}
+
+#[test]
+fn an_edge_has_remotes_to_the_hub_and_to_another_edge() {
+    assert_all_reach_all(triangle(), 5, "A", &[0, 2, 3, 4], "");
+}
+
+#[test]
+fn an_edge_has_its_only_remote_to_another_edge() {
+    assert_all_reach_all(layout(&[&[SYSTEM], &[SYSTEM, (3, "A", "")]], &[]), 5, "A", &[2, 3, 4], "");
+}
+
+#[test]
+fn a_request_is_as_large_as_a_message_may_be() {
+    let body = format!("{{{}}}", " ".repeat(MAX_PAYLOAD - 2));
+    assert_all_reach_all(triangle(), 5, "A", &[2, 3, 4], &body);
+}
+
+#[test]
+fn a_server_of_the_hub_has_no_jetstream() {
+    for server in [0, 2] {
+        let mut cluster = triangle();
+        cluster.settings(server).jetstream = None;
+        assert_all_reach_all(cluster, 5, "A", &[server, 3, 4], "");
+    }
+}
+
+#[test]
+fn an_edge_is_behind_another_one_that_has_no_remote() {
+    let cluster = layout(&[&[SYSTEM], &[(3, "SYS", ""), (3, "A", "")]], &[]);
+    assert_all_reach_all(cluster, 5, "A", &[2, 3, 4], "");
+}
+
+#[test]
+fn a_remote_is_refused_or_lets_no_requests_pass() {
+    let denied = (0, "A", r#"deny_imports: ["$JS.API.STREAM.>"], deny_exports: ["$JS.>"]"#);
+    let refused = (0, "A", "tls { insecure: true }");
+    assert_all_reach_all(layout(&[&[SYSTEM, denied], &[SYSTEM, refused]], &[]), 5, "A", &[2, 3, 4], "");
+}
+
+#[test]
+fn a_leafnode_without_jetstream_has_remotes_to_the_hub_and_to_an_edge() {
+    let mut cluster = layout(&[&[SYSTEM], &[(0, "A", ""), (3, "A", "")]], &[]);
+    for server in 0..4 {
+        *cluster.settings(server).jetstream.get_or_insert_default() += "\ndomain: one";
+    }
+    cluster.settings(4).jetstream = None;
+    cluster.settings(4).top += "\ndefault_js_domain { A: one }";
+    let cluster = start(cluster, 5, &[1, 3]);
+    [1, 3].into_iter().for_each(|home| assert_each_runs_once(&cluster, (4, "A"), home, ""));
+}
+
+#[test]
+fn all_servers_have_a_chain_of_imports() {
+    let cluster = layout(&[&[SYSTEM, (0, "A", ""), (0, "C", "")], &[SYSTEM, (0, "B", "")]], &[0, 1, 2, 3, 4]);
+    assert_all_reach_all(cluster, 5, "C", &[2, 3, 4], "");
+}
+
+#[test]
+fn only_the_hub_has_the_import() {
+    let cluster = layout(&[&[SYSTEM, (0, "B", "")], &[SYSTEM]], &[0, 1, 2]);
+    assert_all_reach_all(cluster, 5, "B", &[2, 3], "");
+}
+
+#[test]
+fn only_an_edge_has_the_import() {
+    let cluster = layout(&[&[SYSTEM, (0, "B", "")], &[SYSTEM, (0, "A", "")]], &[3]);
+    assert_all_reach_all(cluster, 5, "B", &[2, 3], "");
+}
