@@ -66,7 +66,7 @@ const WIDE_TYPES: &[&str] = &[
     "storage Stream 29",
     "storage StreamSlot 21",
     "shard Account 24",
-    "shard Conn 46",
+    "shard Conn 24",
     "streaming Home 23",
     "jetstream ConsumerConfig 35",
     "jetstream StreamConfig 39",

@@ -16,7 +16,7 @@ impl Shard {
             held: conns().filter(|conn| conn.stops.is_held()).count(),
             unserved: self.local.due.ready.len()
                 + usize::from(!self.local.intake.is_empty())
-                + conns().filter(|conn| conn.out.pending() > 0 && !conn.blocked).count(),
+                + conns().filter(|conn| conn.out.pending() > 0 && !conn.writes.blocked).count(),
         }
     }
 }

@@ -389,12 +389,13 @@ impl Local {
     #[inline]
     pub(super) fn charge(&mut self, slot: ConnSlot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        let input = match &conn.input {
+        let input = match &conn.inflow.input {
             Input::Empty => 0,
             Input::Partial(bytes) | Input::Paused(bytes) => bytes.len(),
             Input::Block { block, .. } => block.len(),
         };
-        let bytes = if conn.closing.is_some() { 0 } else { input + conn.read_ahead_bytes() + conn.out.pending() };
+        let bytes =
+            if conn.closing.is_some() { 0 } else { input + conn.inflow.read_ahead_bytes() + conn.out.pending() };
         self.meter.connections = self.meter.connections + bytes - std::mem::replace(&mut conn.charged, bytes);
     }
 

@@ -40,22 +40,22 @@ impl Shard {
         self.service.configure();
         for slot in Vec::from_iter(self.local.open_clients()) {
             let conn = &self.local.conns[slot];
-            if config.access.is_unchanged_for(&conn.basis, conn.account, &before) || !self.enforce_pins(slot) {
+            if config.access.is_unchanged_for(&conn.login.basis, conn.account, &before) || !self.enforce_pins(slot) {
                 continue;
             }
-            let kind = self.local.conns[slot].kind();
+            let kind = self.local.conns[slot].socket.kind();
             // The next ping comes no later than the interval allows.
             if self.local.conns[slot].pings.due > self.local.now + config.ping_interval(kind) {
                 self.local.start_pings(slot);
             }
             let conn = &self.local.conns[slot];
-            match conn.stage {
+            match conn.login.stage {
                 Stage::Unauthenticated if !config.access.is_required(kind) => {
-                    self.local.conns[slot].stage = Stage::Open;
+                    self.local.conns[slot].login.stage = Stage::Open;
                     self.local.start_pings(slot);
                 }
                 // It goes on receiving as who it was while its second CONNECT is judged.
-                Stage::Undecided if conn.has_entered => self.review(slot, &before),
+                Stage::Undecided if conn.login.has_entered => self.review(slot, &before),
                 // What these say of themselves is judged by the new access table when it is there, or judged again.
                 Stage::Unauthenticated | Stage::Undecided => {}
                 Stage::Open => self.review(slot, &before),
@@ -95,8 +95,8 @@ impl Shard {
         let access = self.config.access.clone();
         for &slot in others {
             let conn = &mut self.local.conns[slot];
-            if conn.has_entered && access.account(conn.account).evict() {
-                conn.has_entered = false;
+            if conn.login.has_entered && access.account(conn.account).evict() {
+                conn.login.has_entered = false;
                 self.close(slot, CloseReason::MaximumAccountConnections);
             }
         }
@@ -107,7 +107,7 @@ impl Shard {
         let conn = &self.local.conns[slot];
         // Time has not made the account expire if it got a token that had expired before.
         let had_time = |account| before.account_expires(account) == self.config.access.account_expires(account);
-        match self.config.access.review(&conn.basis, conn.account, conn.kind()) {
+        match self.config.access.review(&conn.login.basis, conn.account, conn.socket.kind()) {
             Review::Stays(grant) => {
                 self.router.renew(&mut self.local, slot, self.config.access.confined(grant));
                 if self.local.has_too_many_subs(slot) {
@@ -127,7 +127,7 @@ impl Shard {
 
     fn close_denied(&mut self, slot: ConnSlot, end: CloseReason) {
         let conn = &self.local.conns[slot];
-        let claim = conn.basis.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
+        let claim = conn.login.basis.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", conn.label());
         self.router.advise_refusal(&self.local, slot, self.local.conns[slot].account, end, None);
         self.close(slot, end);
@@ -138,10 +138,10 @@ impl Router {
     fn renew(&mut self, local: &mut Local, slot: ConnSlot, grant: Grant) {
         local.assign_rates(slot, grant.account, grant.proven_user());
         let conn = &mut local.conns[slot];
-        if let (Some(identity), Some(user)) = (&mut conn.identity, grant.proven_user()) {
+        if let (Some(identity), Some(user)) = (&mut conn.login.identity, grant.proven_user()) {
             identity.user = Some(user.to_owned());
         }
-        conn.basis = grant.basis;
+        conn.login.basis = grant.basis;
         if broken(Rule::RightsNotRenewed) {
             return;
         }
@@ -182,7 +182,7 @@ impl Router {
         for sub_slot in revoked {
             self.feed_all(local, slot);
             let sub = &local.subs[sub_slot];
-            let user = local.conns[slot].basis.claim();
+            let user = local.conns[slot].login.basis.claim();
             let user = user.map(|claim| format!(" for {claim}")).unwrap_or_default();
             let queue = sub.queue.as_deref().map(|queue| format!(" using queue {}", Quoted(queue)));
             let (subject, queue, sid) = (Quoted(&sub.subject), queue.unwrap_or_default(), Quoted(&sub.sid));

@@ -374,9 +374,9 @@ impl Local {
         if waits || conn.out.pending() == 0 {
             return;
         }
-        conn.blocked = false;
-        if std::mem::take(&mut conn.has_messages) {
-            conn.last_activity = self.now;
+        conn.writes.blocked = false;
+        if std::mem::take(&mut conn.traffic.has_messages) {
+            conn.traffic.last_activity = self.now;
         }
         while conn.out.pending() > 0 {
             let mut slices = [IoSlice::new(&[]); SEGMENTS_PER_WRITE];
@@ -385,15 +385,15 @@ impl Local {
             match io.send(slot, &slices[..count]) {
                 Sent::Bytes(taken) => {
                     conn.out.advance(&mut self.buffers, taken);
-                    conn.written += taken as u64;
+                    conn.writes.written += taken as u64;
                     if taken < offered {
-                        conn.blocked = true;
+                        conn.writes.blocked = true;
                         break;
                     }
                 }
                 Sent::Failed => {
                     conn.out.clear(&mut self.buffers);
-                    conn.has_left |= conn.has_paused_input() || conn.rate_limit.is_some();
+                    conn.has_left |= conn.inflow.has_paused_input() || conn.rate_limit.is_some();
                     if conn.closing.is_none() && !conn.has_left {
                         self.due.cut_off.push((slot, CloseReason::WriteError));
                     }
@@ -401,13 +401,9 @@ impl Local {
                 }
             }
         }
-        if conn.write_goal != 0 && conn.written >= conn.write_goal {
-            conn.write_goal = 0;
-        }
-        if conn.blocked && conn.write_goal == 0 {
-            conn.write_goal = conn.written + conn.out.pending() as u64;
-            conn.write_due = self.now + self.config.write_deadline(conn);
-            self.due.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
+        if conn.writes.begins_deadline(conn.out.pending()) {
+            conn.writes.due = self.now + self.config.write_deadline(conn);
+            self.due.timers.set(conn.writes.due, (slot, conn.cid, Timer::WriteDeadline));
         }
     }
 }

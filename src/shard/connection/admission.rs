@@ -74,8 +74,8 @@ impl Admission {
     fn admit(&mut self, conn: &mut Conn, bytes: usize, room: usize) -> bool {
         let fits = self.reserved == 0 || self.reserved + bytes <= room;
         if fits {
-            debug_assert_eq!(conn.reservation.bytes, 0, "a connection reads one message at a time");
-            conn.reservation.bytes = bytes;
+            debug_assert_eq!(conn.inflow.reservation.bytes, 0, "a connection reads one message at a time");
+            conn.inflow.reservation.bytes = bytes;
             self.reserved += bytes;
         }
         fits
@@ -85,7 +85,7 @@ impl Admission {
     pub(super) fn reserve(&mut self, local: &mut Local, slot: ConnSlot, bytes: usize) -> bool {
         let (room, awaits_disk) = (local.config.room_for_input(), local.config.budget.is_disk_behind());
         let conn = &mut local.conns[slot];
-        (conn.reservation.since, conn.reservation.progress_at) = (local.now, local.now);
+        (conn.inflow.reservation.since, conn.inflow.reservation.progress_at) = (local.now, local.now);
         let is_next = self.waiting.is_empty() && !awaits_disk;
         if conn.neighbour.is_some() || is_next && self.admit(conn, bytes, room) {
             return true;
@@ -103,7 +103,7 @@ impl Admission {
     /// A connection has finished its message, or is being closed.
     pub(super) fn release(&mut self, local: &mut Local, slot: ConnSlot) {
         let Some(conn) = local.conns.get_mut(slot) else { return };
-        self.reserved -= std::mem::take(&mut conn.reservation.bytes);
+        self.reserved -= std::mem::take(&mut conn.inflow.reservation.bytes);
         self.admit_waiting(local);
     }
 
@@ -113,10 +113,10 @@ impl Admission {
         while let Some(&(slot, cid)) = self.waiting.front() {
             let room = local.config.room_for_input();
             if let Some(conn) = local.conns.get_mut(slot).filter(|conn| conn.cid == cid)
-                && let Input::Block { want, .. } = conn.input
+                && let Input::Block { want, .. } = conn.inflow.input
             {
                 if local.config.budget.is_disk_behind()
-                    && local.now - conn.reservation.since < local.config.write_deadline
+                    && local.now - conn.inflow.reservation.since < local.config.write_deadline
                 {
                     self.retry_at = Some(local.now + RETRY_NS);
                     return;
@@ -124,7 +124,7 @@ impl Admission {
                 if !self.admit(conn, want, room) {
                     return;
                 }
-                conn.last_input = local.now;
+                conn.pings.last_input = local.now;
                 local.resume(slot, Stop::Admission);
             }
             self.waiting.pop_front();
@@ -150,7 +150,7 @@ impl Shard {
         self.reader.admission.check_at = Some(now + interval);
         let is_stuck = |conn: &Conn| {
             let is_unread = conn.ready || conn.stops.any();
-            let Reservation { bytes, since, progress_at } = conn.reservation;
+            let Reservation { bytes, since, progress_at } = conn.inflow.reservation;
             bytes != 0 && !is_unread && now - since >= deadline && now - progress_at >= interval
         };
         let stuck = self.local.conns.iter().filter(|(_, conn)| is_stuck(conn));

@@ -73,7 +73,7 @@ impl Shard {
 
     fn execute_rare<I: Io>(&mut self, io: &mut I, slot: ConnSlot, command: Command<'_>) {
         if let Command::Subscribe { .. } | Command::Unsubscribe { .. } | Command::Connect(_) = command {
-            self.local.conns[slot].last_activity = self.local.now;
+            self.local.conns[slot].traffic.last_activity = self.local.now;
         }
         match command {
             Command::Subscribe { subject, queue, sid } => {
@@ -368,7 +368,8 @@ impl Local {
     fn max_subs(&self, slot: ConnSlot) -> Option<usize> {
         let conn = &self.conns[slot];
         let account = self.config.access.account(conn.account).limits.max_subscriptions;
-        [self.config.max_subscriptions, account, conn.basis.limits().max_subscriptions].into_iter().flatten().min()
+        let user = conn.login.basis.limits().max_subscriptions;
+        [self.config.max_subscriptions, account, user].into_iter().flatten().min()
     }
 
     /// Whether the client has more subscriptions than it may, or may have none at all: the reference has no room for it
@@ -380,9 +381,7 @@ impl Local {
 
     fn pong(&mut self, slot: ConnSlot) {
         self.say(slot, b"PONG\r\n");
-        let conn = &mut self.conns[slot];
-        conn.ponged |= conn.pings.started;
-        if std::mem::take(&mut conn.owes_info) {
+        if self.conns[slot].pings.note_pong() {
             self.send_info(slot, Occasion::Connect);
         }
     }

@@ -15,7 +15,7 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::admission::Reservation;
-use super::outbound::Outbound;
+use super::outbound::{Outbound, WriteProgress};
 use super::pacing::Lag;
 use super::rates::RateLimit;
 use super::read_ahead::ReadAhead;
@@ -62,6 +62,18 @@ impl Input {
     }
 }
 
+/// What has been read from a connection and is not executed yet, and how much the next read takes.
+#[derive(Debug, Default)]
+pub(crate) struct Inflow {
+    pub(crate) input: Input,
+    pub(super) read_ahead: Option<Box<ReadAhead>>,
+    pub(super) reservation: Reservation,
+    /// Bytes to read at once; smaller while each byte read causes many to be written.
+    pub(super) read_bytes: u32,
+    /// The next read is likely to begin a large message.
+    pub(super) expects_block: bool,
+}
+
 /// Switches a client sets with CONNECT, with the defaults of one that sends none.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientOptions {
@@ -81,9 +93,10 @@ impl Default for ClientOptions {
 }
 
 /// Where a connection stands with authentication and CONNECT.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// Credentials are needed; only CONNECT is acceptable.
+    #[default]
     Unauthenticated,
     /// CONNECT has come and is being judged elsewhere; nothing is read meanwhile.
     Undecided,
@@ -112,6 +125,50 @@ pub(crate) struct ClientIdentity {
     pub(crate) account: Arc<str>,
 }
 
+/// Who a client is, and how far it has got with proving that.
+#[derive(Debug, Default)]
+pub(crate) struct LoginState {
+    pub(crate) stage: Stage,
+    /// The evidence on which the login was accepted.
+    pub(crate) basis: Basis,
+    /// The client counts among those of its account.
+    pub(crate) has_entered: bool,
+    /// The nonce of its INFO, for the client to sign.
+    pub(super) nonce: Option<Box<str>>,
+    pub(super) undecided: Option<Undecided>,
+    pub(crate) identity: Option<Box<ClientIdentity>>,
+}
+
+impl LoginState {
+    /// Whether the end of the time for a login closes the connection. Whoever has logged in once may take longer the
+    /// next time, and what has begun is finished.
+    pub(super) fn may_time_out(&self) -> bool {
+        let begun = self.undecided.as_ref().is_some_and(|undecided| undecided.presence.has_begun());
+        self.stage == Stage::Unauthenticated || self.stage == Stage::Undecided && !self.has_entered && !begun
+    }
+}
+
+/// What the driver has told of a connection's socket and of the handshakes before the first command.
+#[derive(Debug)]
+pub(crate) struct SocketFacts {
+    pub(crate) peer: SocketAddr,
+    /// When it was accepted.
+    pub(crate) start: Moment,
+    /// It has no handshake before it any more, and is read.
+    pub(crate) has_begun: bool,
+    /// Results of the TLS handshake; `None` without TLS.
+    pub(crate) tls: Option<Arc<TlsFacts>>,
+    /// The HTTP request that opened the WebSocket; `None` without WebSocket.
+    pub(crate) websocket: Option<Box<websocket::Facts>>,
+}
+
+impl SocketFacts {
+    /// How the client is connected.
+    pub(crate) fn kind(&self) -> ConnectionType {
+        if self.websocket.is_some() { ConnectionType::Websocket } else { ConnectionType::Standard }
+    }
+}
+
 /// Pings of one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pings {
@@ -125,6 +182,21 @@ pub(crate) struct Pings {
     pub(crate) due: u64,
     /// The first ping after CONNECT has been scheduled.
     pub(crate) started: bool,
+    /// Last bytes from the client, nanoseconds of the shared clock.
+    pub(super) last_input: u64,
+    /// The INFO that answers CONNECT is owed with the next PONG.
+    pub(super) owes_info: bool,
+    /// A PONG has been sent after CONNECT: asynchronous INFO may follow.
+    pub(super) ponged: bool,
+}
+
+impl Pings {
+    /// A PONG has been sent. Returns whether the INFO that answers CONNECT is to follow it.
+    pub(super) fn note_pong(&mut self) -> bool {
+        debug_assert!(self.started || !self.owes_info, "only CONNECT is answered with an INFO");
+        self.ponged |= self.started;
+        std::mem::take(&mut self.owes_info)
+    }
 }
 
 /// Counters of one connection, as `/connz` shows them.
@@ -132,6 +204,10 @@ pub(crate) struct Pings {
 pub(crate) struct Traffic {
     pub(crate) flow: Flow,
     pub(crate) stalls: u64,
+    /// Last CONNECT, message or change of subscriptions, nanoseconds of the shared clock. Pings do not count.
+    pub(crate) last_activity: u64,
+    /// A message has been queued since the last write.
+    pub(crate) has_messages: bool,
 }
 
 /// One client connection.
@@ -140,53 +216,27 @@ pub(crate) struct Conn {
     pub(crate) cid: u64,
     pub(crate) account: AccountNo,
     pub(crate) options: ClientOptions,
-    pub(crate) stage: Stage,
+    pub(crate) login: LoginState,
     /// Permissions of the client; it may do everything if there are none.
     pub(crate) permits: Option<Box<Permits>>,
-    /// The evidence on which the login was accepted.
-    pub(crate) basis: Basis,
-    /// The client counts among those of its account.
-    pub(crate) has_entered: bool,
-    /// The nonce of its INFO, for the client to sign.
-    pub(crate) nonce: Option<Box<str>>,
-    pub(crate) undecided: Option<Undecided>,
-    /// The INFO that answers CONNECT is owed with the next PONG.
-    pub(crate) owes_info: bool,
-    /// A PONG has been sent after CONNECT: asynchronous INFO may follow.
-    pub(crate) ponged: bool,
     /// Set when the connection is to be closed; nothing more is read or delivered.
     pub(crate) closing: Option<CloseReason>,
     /// On the dirty list of this turn.
     pub(crate) dirty: bool,
     /// On the ready list.
     pub(crate) ready: bool,
-    /// The last write did not take everything.
-    pub(crate) blocked: bool,
+    pub(crate) writes: WriteProgress,
     /// A write has failed while it was paused. What it has sent still counts, so only the end of its input closes it.
     pub(crate) has_left: bool,
     /// Siblings whose open batch holds something of this connection.
     pub(crate) fed: SiblingMask,
     pub(crate) stops: Stops,
     pub(crate) rate_limit: Option<Box<RateLimit>>,
-    /// Bytes to read at once; smaller while each byte read causes many to be written.
-    pub(crate) read_bytes: u32,
-    /// The next read is likely to begin a large message.
-    pub(crate) expects_block: bool,
-    pub(crate) input: Input,
-    pub(crate) read_ahead: Option<Box<ReadAhead>>,
-    pub(crate) reservation: Reservation,
+    pub(crate) inflow: Inflow,
     pub(crate) out: Outbound,
-    /// Bytes of `input` and `out` that count against the memory budget.
+    /// Bytes of `inflow` and `out` that count against the memory budget.
     pub(crate) charged: usize,
     pub(crate) lag: Lag,
-    /// Total bytes taken by the kernel.
-    pub(crate) written: u64,
-    /// `written` has to reach this before the write deadline; 0 if no deadline is running.
-    pub(crate) write_goal: u64,
-    /// The write deadline that is running, nanoseconds. Earlier timers are void.
-    pub(crate) write_due: u64,
-    /// Bytes that had been written when the write deadline passed last.
-    pub(crate) written_at_deadline: u64,
     /// Closing, and given a moment more for what could not be written yet.
     pub(crate) lingers: bool,
     pub(crate) subs: HashTable<SubSlot>,
@@ -194,74 +244,38 @@ pub(crate) struct Conn {
     pub(crate) traffic: Traffic,
     /// The number of the last burst that was offered to one of its subscriptions.
     pub(crate) last_burst: u32,
-    /// A message has been queued since the last write.
-    pub(crate) has_messages: bool,
-    /// Last CONNECT, message or change of subscriptions, nanoseconds of the shared clock. Pings do not count.
-    pub(crate) last_activity: u64,
-    /// Last bytes from the client, nanoseconds of the shared clock.
-    pub(crate) last_input: u64,
-    /// When it was accepted.
-    pub(crate) start: Moment,
-    pub(crate) peer: SocketAddr,
-    pub(crate) identity: Option<Box<ClientIdentity>>,
-    /// It has no handshake before it any more, and is read.
-    pub(crate) has_begun: bool,
-    /// Results of the TLS handshake; `None` without TLS.
-    pub(crate) tls: Option<Arc<TlsFacts>>,
-    /// The HTTP request that opened the WebSocket; `None` without WebSocket.
-    pub(crate) websocket: Option<Box<websocket::Facts>>,
+    pub(crate) socket: SocketFacts,
     /// It leads to another server.
     pub(crate) neighbour: Option<Box<Neighbour>>,
 }
 
 impl Conn {
     pub(crate) fn new(cid: u64, peer: SocketAddr, stage: Stage, now: u64) -> Self {
+        let start = Moment { tick: Tick::from_nanos(now), label: SystemTime::now() };
         Self {
             cid,
             account: AccountNo::DEFAULT,
             options: ClientOptions::default(),
-            stage,
+            login: LoginState { stage, ..LoginState::default() },
             permits: None,
-            basis: Basis::default(),
-            has_entered: false,
-            nonce: None,
-            undecided: None,
-            owes_info: false,
-            ponged: false,
             closing: None,
             dirty: false,
             ready: false,
-            blocked: false,
+            writes: WriteProgress::default(),
             has_left: false,
             fed: SiblingMask::NONE,
             stops: Stops::default(),
             rate_limit: None,
-            read_bytes: u32::MAX,
-            expects_block: false,
-            input: Input::Empty,
-            read_ahead: None,
-            reservation: Reservation::default(),
+            inflow: Inflow { read_bytes: u32::MAX, ..Inflow::default() },
             out: Outbound::default(),
             charged: 0,
             lag: Lag::default(),
-            written: 0,
-            write_goal: 0,
-            write_due: 0,
-            written_at_deadline: 0,
             lingers: false,
             subs: HashTable::new(),
-            pings: Pings::default(),
-            traffic: Traffic::default(),
+            pings: Pings { last_input: now, ..Pings::default() },
+            traffic: Traffic { last_activity: now, ..Traffic::default() },
             last_burst: 0,
-            has_messages: false,
-            last_activity: now,
-            last_input: now,
-            start: Moment { tick: Tick::from_nanos(now), label: SystemTime::now() },
-            peer,
-            identity: None,
-            has_begun: false,
-            tls: None,
-            websocket: None,
+            socket: SocketFacts { peer, start, has_begun: false, tls: None, websocket: None },
             neighbour: None,
         }
     }
@@ -269,7 +283,7 @@ impl Conn {
     /// Counts messages that it publishes, whether or not it may, with so many bytes of payload in all.
     #[inline(always)]
     pub(crate) fn count_publishes(&mut self, counters: &mut Counters, count: usize, bytes: usize, now: u64) {
-        self.last_activity = now;
+        self.traffic.last_activity = now;
         self.traffic.flow.in_msgs += count as u64;
         self.traffic.flow.in_bytes += bytes as u64;
         counters.in_msgs += count as u64;
@@ -279,7 +293,7 @@ impl Conn {
     /// The same for messages that it gets.
     #[inline(always)]
     pub(crate) fn count_deliveries(&mut self, counters: &mut Counters, count: usize, bytes: usize) {
-        self.has_messages = true;
+        self.traffic.has_messages = true;
         self.traffic.flow.out_msgs += count as u64;
         self.traffic.flow.out_bytes += bytes as u64;
         counters.out_msgs += count as u64;
@@ -289,11 +303,6 @@ impl Conn {
     /// The rules that bind the client, if there are any.
     pub(crate) fn rules(&self) -> Option<PermissionsId> {
         self.permits.as_ref().map(|permits| permits.rules().id())
-    }
-
-    /// How the client is connected.
-    pub(crate) fn kind(&self) -> ConnectionType {
-        if self.websocket.is_some() { ConnectionType::Websocket } else { ConnectionType::Standard }
     }
 
     /// Who is at the other end.
@@ -306,13 +315,13 @@ impl Conn {
         if let Some(Role::Leafnode(leaf)) = self.neighbour.as_deref().map(Neighbour::role) {
             return UserInfo::clone(&leaf.user);
         }
-        let name = self.identity.as_ref().and_then(|identity| identity.user.as_deref());
-        UserInfo::new(name, self.basis.token_user().map(AsRef::as_ref))
+        let name = self.login.identity.as_ref().and_then(|identity| identity.user.as_deref());
+        UserInfo::new(name, self.login.basis.token_user().map(AsRef::as_ref))
     }
 
     /// What the client has said of itself until now, credentials left out.
     pub(crate) fn connect_so_far(&self) -> Connect {
-        let identity = self.identity.as_deref().cloned().unwrap_or_default();
+        let identity = self.login.identity.as_deref().cloned().unwrap_or_default();
         let ClientOptions { verbose, pedantic, echo, headers, no_responders, async_info } = self.options;
         Connect {
             verbose,
@@ -324,26 +333,26 @@ impl Conn {
             lang: identity.lang,
             version: identity.version,
             name: identity.name,
-            proxy_sig: self.basis.proxy.as_ref().map(|proxy| proxy.signature.clone()),
+            proxy_sig: self.login.basis.proxy.as_ref().map(|proxy| proxy.signature.clone()),
             ..Connect::default()
         }
     }
 
     /// Prefix of log lines about this connection, as the reference server writes it.
     pub(crate) fn label(&self) -> String {
-        let (ip, port, cid) = (self.peer.ip().to_canonical(), self.peer.port(), self.cid);
+        let (ip, port, cid) = (self.socket.peer.ip().to_canonical(), self.socket.peer.port(), self.cid);
         let id_name = match self.role() {
-            ConnKind::Client if self.websocket.is_some() => "wid",
+            ConnKind::Client if self.socket.websocket.is_some() => "wid",
             ConnKind::Client => "cid",
             ConnKind::Route => "rid",
             ConnKind::Gateway => "gid",
             ConnKind::Leafnode => "lid",
         };
-        let mut label = match self.websocket.as_ref().and_then(|facts| facts.forwarded_for.as_ref()) {
+        let mut label = match self.socket.websocket.as_ref().and_then(|facts| facts.forwarded_for.as_ref()) {
             Some(behind) => format!("{behind}/{ip}:{port} - {id_name}:{cid}"),
             None => format!("{ip}:{port} - {id_name}:{cid}"),
         };
-        if let Some(identity) = &self.identity {
+        if let Some(identity) = &self.login.identity {
             let ClientIdentity { name, lang, version, user, account } = &**identity;
             let version = if version.is_empty() { String::new() } else { format!("v{version}") };
             let mut program = vec![&*version, lang, name];

@@ -5,7 +5,7 @@
 use bytes::BytesMut;
 
 use super::admission::Admission;
-use super::conn::{Input, Stage};
+use super::conn::{Inflow, Input, Stage};
 use super::stops::{GATED_PAUSE, Reading};
 use super::trace::shown;
 use crate::auth::PermissionsId;
@@ -76,17 +76,17 @@ impl Shard {
     pub fn serve<I: Io>(&mut self, io: &mut I, slot: ConnSlot, reads: usize) {
         let Some(conn) = self.local.conns.get_mut(slot) else { return };
         conn.ready = false;
-        if conn.blocked {
+        if conn.writes.blocked {
             self.local.due.write(slot, conn);
         }
-        if let Some(undecided) = &conn.undecided
+        if let Some(undecided) = &conn.login.undecided
             && io.has_ended(slot)
         {
             undecided.presence.set_leaving();
         }
         // Its messages may take minutes yet, and it must not get those of a queue group meanwhile.
         if conn.rate_limit.is_some()
-            && conn.input.is_paused()
+            && conn.inflow.input.is_paused()
             && !conn.subs.is_empty()
             && (conn.has_left || io.has_ended(slot))
         {
@@ -117,7 +117,7 @@ impl Shard {
     fn serve_once<I: Io>(&mut self, io: &mut I, slot: ConnSlot) -> Served {
         let (before, looks, uncopied) = (self.local.counters, self.local.looks, self.local.buffers.uncopied_bytes);
         let conn = &mut self.local.conns[slot];
-        let more = match std::mem::take(&mut conn.input) {
+        let more = match std::mem::take(&mut conn.inflow.input) {
             Input::Paused(kept) => {
                 let used = self.run(io, slot, &kept);
                 self.reader.keep(&mut self.local, slot, &kept, used);
@@ -137,7 +137,9 @@ impl Shard {
         let caused = output.saturating_sub(uncopied)
             + uncopied / UNCOPIED_BYTES_PER_BYTE
             + LOOK_BYTES * (self.local.looks - looks);
-        self.local.adapt_read(slot, caused);
+        if let Some(conn) = self.local.conns.get_mut(slot) {
+            conn.inflow.adapt_read(caused);
+        }
         self.local.charge(slot);
         match more {
             false => Served::All,
@@ -149,15 +151,15 @@ impl Shard {
     /// Reads into the shard's buffer behind the bytes kept from last time. `true` if there may be more to read.
     fn read<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut kept: Vec<u8>) -> bool {
         let conn = &mut self.local.conns[slot];
-        let is_short = conn.expects_block || self.reader.admission.is_crowded() && conn.neighbour.is_none();
-        let options = if is_short { LINE_READ_BYTES } else { READ_BYTES.min(conn.read_bytes as usize) };
+        let is_short = conn.inflow.expects_block || self.reader.admission.is_crowded() && conn.neighbour.is_none();
+        let options = if is_short { LINE_READ_BYTES } else { READ_BYTES.min(conn.inflow.read_bytes as usize) };
         let mut buffer = std::mem::take(&mut self.reader.buffer);
         let room = kept.len() + options;
         if buffer.len() < room {
             buffer.resize(room.max(READ_BYTES + BLOCK_BYTES_MIN), 0);
         }
         buffer[..kept.len()].copy_from_slice(&kept);
-        let received = conn.receive(io, slot, &mut buffer[kept.len()..room]);
+        let received = conn.inflow.receive(io, slot, &mut buffer[kept.len()..room]);
         let more = match received {
             Recv::Data { bytes, more } => {
                 self.look_before_parsing(io);
@@ -172,7 +174,7 @@ impl Shard {
                 more
             }
             other => {
-                self.local.conns[slot].input = if kept.is_empty() { Input::Empty } else { Input::Partial(kept) };
+                self.local.conns[slot].inflow.input = if kept.is_empty() { Input::Empty } else { Input::Partial(kept) };
                 self.input_ended(slot, other);
                 false
             }
@@ -203,9 +205,9 @@ impl Shard {
         if block.len() < end {
             block.resize(end, 0);
         }
-        let received = self.local.conns[slot].receive(io, slot, &mut block[filled..end]);
+        let received = self.local.conns[slot].inflow.receive(io, slot, &mut block[filled..end]);
         let Recv::Data { bytes, more } = received else {
-            self.local.conns[slot].input = Input::Block { block, filled, want };
+            self.local.conns[slot].inflow.input = Input::Block { block, filled, want };
             self.input_ended(slot, received);
             return false;
         };
@@ -214,8 +216,8 @@ impl Shard {
         filled += bytes;
         if filled < want {
             if let Some(conn) = self.local.conns.get_mut(slot) {
-                conn.reservation.note_progress(filled - bytes, filled, self.local.now);
-                conn.input = Input::Block { block, filled, want };
+                conn.inflow.reservation.note_progress(filled - bytes, filled, self.local.now);
+                conn.inflow.input = Input::Block { block, filled, want };
             }
             return more;
         }
@@ -228,7 +230,7 @@ impl Shard {
     /// A client's large message that was begun before a pause keeps its reservation.
     fn finish_block<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: BytesMut) {
         if self.local.pause_before(slot, &block) {
-            self.local.conns[slot].input = Input::Block { filled: block.len(), want: block.len(), block };
+            self.local.conns[slot].inflow.input = Input::Block { filled: block.len(), want: block.len(), block };
             return;
         }
         self.reader.admission.release(&mut self.local, slot);
@@ -261,7 +263,7 @@ impl Shard {
                 continue;
             }
             if !self.may_speak(io, slot, bytes[at]) {
-                let is_undecided = self.local.conns.get(slot).is_some_and(|conn| conn.stage == Stage::Undecided);
+                let is_undecided = self.local.conns.get(slot).is_some_and(|conn| conn.login.stage == Stage::Undecided);
                 return if is_undecided { at } else { bytes.len() };
             }
             match parse(&bytes[at..], &limits) {
@@ -271,7 +273,7 @@ impl Shard {
                 ) if self.local.awaits_tokens(slot, &bytes[at..], command_bytes)
                     || self.local.pause_before(slot, &bytes[at..]) =>
                 {
-                    self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
+                    self.local.conns[slot].inflow.input = Input::Paused(bytes[at..].to_vec());
                     return bytes.len();
                 }
                 Ok(Step::Done(command, used)) => {
@@ -285,7 +287,7 @@ impl Shard {
                                 return bytes.len();
                             }
                             Some(conn) if conn.closing.is_some() => return bytes.len(),
-                            Some(conn) if conn.stage == Stage::Undecided => break,
+                            Some(conn) if conn.login.stage == Stage::Undecided => break,
                             Some(_) => {
                                 limits = self.local.limits(slot);
                                 (is_plain, rules) = self.local.publishes_plainly(&self.router.accounts, slot);
@@ -379,7 +381,7 @@ impl Reader {
             _ => return,
         };
         let conn = &mut local.conns[slot];
-        conn.expects_block = false;
+        conn.inflow.expects_block = false;
         if rest.is_empty() {
             return;
         }
@@ -394,12 +396,12 @@ impl Reader {
                 _ => None,
             }
         };
-        local.conns[slot].input = match missing {
+        local.conns[slot].inflow.input = match missing {
             // A client whose login is undecided reserves nothing: its input is looked at again after the verdict.
             Some(More::Payload { command_bytes, .. })
-                if command_bytes > BLOCK_BYTES_MIN && conn.stage != Stage::Undecided =>
+                if command_bytes > BLOCK_BYTES_MIN && conn.login.stage != Stage::Undecided =>
             {
-                conn.expects_block = true;
+                conn.inflow.expects_block = true;
                 let is_admitted = self.admission.reserve(local, slot, command_bytes);
                 let spare = if is_admitted { local.buffers.blocks.take(command_bytes) } else { None };
                 let mut block = spare.unwrap_or_default();
@@ -449,7 +451,7 @@ impl Local {
     #[inline]
     fn note_input(&mut self, slot: ConnSlot) {
         if let Some(conn) = self.conns.get_mut(slot) {
-            conn.last_input = self.now;
+            conn.pings.last_input = self.now;
         }
     }
 
@@ -462,7 +464,7 @@ impl Local {
         let is_exact =
             options.verbose || options.pedantic || is_mapped || self.tracer.observes || conn.rate_limit.is_some();
         (
-            conn.stage == Stage::Open && !is_exact && !self.client_pauses.may_concern(accounts, conn.account),
+            conn.login.stage == Stage::Open && !is_exact && !self.client_pauses.may_concern(accounts, conn.account),
             conn.rules(),
         )
     }
@@ -473,7 +475,7 @@ impl Local {
         if let Some(neighbour) = &conn.neighbour {
             return neighbour.dialect.payload_max;
         }
-        self.config.max_payload_of(conn.account).min(conn.basis.limits().max_payload.unwrap_or(usize::MAX))
+        self.config.max_payload_of(conn.account).min(conn.login.basis.limits().max_payload.unwrap_or(usize::MAX))
     }
 
     fn limits(&self, slot: ConnSlot) -> Limits {
@@ -483,14 +485,15 @@ impl Local {
             headers: self.conns[slot].options.headers,
         }
     }
+}
 
+impl Inflow {
     /// Reads less at once where each byte read causes many to be written, so that a turn stays short and its output
     /// in the caches.
     #[inline]
-    fn adapt_read(&mut self, slot: ConnSlot, caused: u64) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
-        let now = conn.read_bytes.min(READ_BYTES as u32);
-        conn.read_bytes = if caused > OUTPUT_PER_READ {
+    fn adapt_read(&mut self, caused: u64) {
+        let now = self.read_bytes.min(READ_BYTES as u32);
+        self.read_bytes = if caused > OUTPUT_PER_READ {
             let fits = u64::from(now) * OUTPUT_PER_READ / caused;
             (fits as u32).max(READ_BYTES_MIN)
         } else if caused < OUTPUT_PER_READ / 2 {
@@ -517,7 +520,7 @@ mod tests {
         }
         let publisher = rig.connect(0, hello);
         rig.give(publisher, &format!("PUB a 400\r\n{}\r\n", "x".repeat(400)).repeat(150));
-        rig.shards[0].0.local.conns[publisher.1].read_bytes as usize
+        rig.shards[0].0.local.conns[publisher.1].inflow.read_bytes as usize
     }
 
     #[test]

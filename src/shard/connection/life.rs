@@ -44,10 +44,10 @@ impl Shard {
         shared.accepted.fetch_add(1, Ordering::Relaxed);
         let is_full = shared.connections.fetch_add(1, Ordering::Relaxed) >= self.config.max_connections;
         let nonce = self.config.access.needs_nonce().then(crate::auth::verify::nonce).flatten().map(Box::from);
-        let mut conn = Conn { nonce, ..Conn::new(cid, peer, Stage::Open, self.local.now) };
-        (conn.tls, conn.websocket) = (tls.map(Arc::from), websocket);
-        if self.config.access.is_required(conn.kind()) {
-            conn.stage = Stage::Unauthenticated;
+        let mut conn = Conn::new(cid, peer, Stage::Open, self.local.now);
+        (conn.login.nonce, conn.socket.tls, conn.socket.websocket) = (nonce, tls.map(Arc::from), websocket);
+        if self.config.access.is_required(conn.socket.kind()) {
+            conn.login.stage = Stage::Unauthenticated;
         }
         let slot = self.local.conns.insert(conn);
         self.local.assign_rates(slot, AccountNo::DEFAULT, None);
@@ -69,14 +69,14 @@ impl Shard {
 
     /// Starts the timers of a connection whose commands may come now, and reads it from the next turn on.
     pub(crate) fn begin(&mut self, slot: ConnSlot) {
-        self.local.conns[slot].has_begun = true;
+        self.local.conns[slot].socket.has_begun = true;
         if !self.enforce_pins(slot) {
             return;
         }
         let conn = &mut self.local.conns[slot];
         let (cid, now) = (conn.cid, self.local.now);
-        if conn.stage == Stage::Unauthenticated {
-            self.local.due.timers.set(now + self.config.auth_timeout(conn.kind()), (slot, cid, Timer::Auth));
+        if conn.login.stage == Stage::Unauthenticated {
+            self.local.due.timers.set(now + self.config.auth_timeout(conn.socket.kind()), (slot, cid, Timer::Auth));
         } else {
             self.local.start_pings(slot);
         }
@@ -95,19 +95,10 @@ impl Shard {
             Timer::Ping if conn.neighbour.is_some() => self.ping_neighbour(slot),
             Timer::Ping => self.ping(slot),
             Timer::Expiry => self.check_expiry(slot),
-            Timer::Auth => {
-                // Whoever has logged in once may take longer the next time, and what has begun is finished.
-                let begun = conn.undecided.as_ref().is_some_and(|undecided| undecided.presence.has_begun());
-                let waits = conn.stage == Stage::Undecided && !conn.has_entered && !begun;
-                if conn.stage == Stage::Unauthenticated || waits {
-                    self.close(slot, CloseReason::AuthenticationTimeout);
-                }
-            }
+            Timer::Auth if conn.login.may_time_out() => self.close(slot, CloseReason::AuthenticationTimeout),
+            Timer::Auth => {}
             Timer::WriteDeadline => {
-                if conn.write_goal != 0
-                    && self.local.now >= conn.write_due
-                    && !self.local.retry_write(&mut self.router.ledger, slot)
-                {
+                if conn.writes.is_overdue(self.local.now) && !self.local.retry_write(&mut self.router.ledger, slot) {
                     self.close(slot, CloseReason::SlowConsumerDeadline);
                 }
             }
@@ -117,7 +108,7 @@ impl Shard {
 
     fn ping(&mut self, slot: ConnSlot) {
         let conn = &mut self.local.conns[slot];
-        let interval = self.config.ping_interval(conn.kind());
+        let interval = self.config.ping_interval(conn.socket.kind());
         if self.local.now < conn.pings.due {
             return;
         }
@@ -125,8 +116,9 @@ impl Shard {
         let knows_rtt =
             conn.pings.sent_at != 0 && conn.pings.rtt != 0 && self.local.now - conn.pings.sent_at < RTT_MAX_AGE;
         // The answers of a suspended or paused client are not read.
-        let has_spoken =
-            self.local.now - conn.last_input < interval || conn.stops.is_suspended() || conn.input.is_paused();
+        let has_spoken = self.local.now - conn.pings.last_input < interval
+            || conn.stops.is_suspended()
+            || conn.inflow.input.is_paused();
         // A client that speaks is alive; it is asked once, for the round trip. Before CONNECT nobody needs to know
         // that.
         let wants_rtt = conn.pings.started && !knows_rtt && conn.pings.outstanding == 0;
@@ -195,10 +187,10 @@ impl Shard {
         }
         let conn = &mut self.local.conns[slot];
         conn.closing = Some(reason);
-        if let Some(undecided) = conn.undecided.take() {
+        if let Some(undecided) = conn.login.undecided.take() {
             undecided.presence.set_gone();
         }
-        (conn.input, conn.read_ahead) = (super::conn::Input::Empty, None);
+        (conn.inflow.input, conn.inflow.read_ahead) = (super::conn::Input::Empty, None);
         if !reason.flushes() {
             conn.out.clear(&mut self.local.buffers);
         }
@@ -230,7 +222,7 @@ impl Shard {
             self.reader.discard(io, slot);
         }
         let mut conn = self.local.conns.remove(slot);
-        if conn.has_entered {
+        if conn.login.has_entered {
             self.config.access.account(conn.account).leave();
         }
         conn.out.clear(&mut self.local.buffers);
@@ -255,7 +247,7 @@ impl Shard {
     pub(crate) fn inform_clients(&mut self) {
         for slot in Vec::from_iter(self.local.open_clients()) {
             let conn = &self.local.conns[slot];
-            if conn.options.async_info && conn.ponged {
+            if conn.options.async_info && conn.pings.ponged {
                 self.local.send_info(slot, Occasion::Other);
             }
         }
@@ -283,7 +275,7 @@ impl Shard {
     /// suspended or paused. A service has answered what has come to it.
     #[must_use]
     pub(crate) fn has_drained_input(&self) -> bool {
-        let is_waiting = |conn: &Conn| conn.closing.is_none() && (conn.stops.any() || conn.has_paused_input());
+        let is_waiting = |conn: &Conn| conn.closing.is_none() && (conn.stops.any() || conn.inflow.has_paused_input());
         let mut ready = self.local.due.ready.iter().filter_map(|slot| self.local.conns.get(*slot));
         self.has_service_answered()
             && ready.all(|conn| conn.neighbour.is_some())
@@ -311,7 +303,7 @@ impl Local {
     /// Tells one client what all are told in lame duck mode; `false` if it would not understand.
     pub(crate) fn send_away(&mut self, slot: ConnSlot) -> bool {
         let conn = &self.conns[slot];
-        let understands = conn.options.async_info && conn.ponged;
+        let understands = conn.options.async_info && conn.pings.ponged;
         if understands {
             self.send_info(slot, Occasion::SendAway);
         }
@@ -324,24 +316,24 @@ impl Local {
         let access = &self.config.access;
         let account = access.account(conn.account);
         // Who may come without credentials is not asked for any at first, except over WebSocket.
-        let asks = access.is_required(conn.kind())
-            && (conn.pings.started || conn.websocket.is_some() || !access.has_no_auth_user(conn.kind()));
-        let cluster = &self.cluster;
+        let asks = access.is_required(conn.socket.kind())
+            && (conn.pings.started || conn.socket.websocket.is_some() || !access.has_no_auth_user(conn.socket.kind()));
+        let (cluster, is_websocket) = (&self.cluster, conn.socket.websocket.is_some());
         let facts = ClientFacts {
             client_id: conn.cid,
-            client_ip: (occasion != Occasion::BeforeProxyHeader).then(|| conn.peer.ip()),
+            client_ip: (occasion != Occasion::BeforeProxyHeader).then(|| conn.socket.peer.ip()),
             lame_duck: occasion == Occasion::SendAway || self.shared.lame_duck.load(Ordering::Relaxed),
             auth_required: asks,
-            tls_first: conn.tls.as_ref().is_some_and(|tls| tls.first),
-            nonce: conn.nonce.as_deref().filter(|_| !answers_connect),
+            tls_first: conn.socket.tls.as_ref().is_some_and(|tls| tls.first),
+            nonce: conn.login.nonce.as_deref().filter(|_| !answers_connect),
             max_payload: self.max_payload(slot),
             account: answers_connect.then_some(&*account.name),
             account_is_system: answers_connect && account.is_system,
             cluster: cluster.name.as_deref(),
-            connect_urls: if conn.websocket.is_some() { &cluster.ws_connect_urls } else { &cluster.connect_urls },
+            connect_urls: if is_websocket { &cluster.ws_connect_urls } else { &cluster.connect_urls },
         };
         let server = match &self.config.websocket_info {
-            Some(info) if conn.websocket.is_some() => info,
+            Some(info) if is_websocket => info,
             _ => &self.config.info,
         };
         let line = info::line(server, &facts);
@@ -350,12 +342,12 @@ impl Local {
 
     /// The first ping to a client that need not log in comes in time even if it never sends CONNECT.
     pub(crate) fn start_pings(&mut self, slot: ConnSlot) {
-        self.ping_in(slot, self.config.ping_interval(self.conns[slot].kind()));
+        self.ping_in(slot, self.config.ping_interval(self.conns[slot].socket.kind()));
     }
 
     /// After CONNECT it comes sooner.
     pub(super) fn ping_soon(&mut self, slot: ConnSlot, rng: &mut fastrand::Rng) {
-        let first = FIRST_PING.min(self.config.ping_interval(self.conns[slot].kind()));
+        let first = FIRST_PING.min(self.config.ping_interval(self.conns[slot].socket.kind()));
         self.ping_in(slot, first + rng.u64(..=first / 5));
     }
 
@@ -370,11 +362,10 @@ impl Local {
         let conn = &mut self.conns[slot];
         let retries =
             conn.neighbour.as_ref().map_or(self.config.retries_writes, |it| it.descriptor.settings.retries_writes);
-        let has_moved = std::mem::replace(&mut conn.written_at_deadline, conn.written) < conn.written;
-        let goes_on = has_moved && retries;
+        let goes_on = conn.writes.pass_deadline() && retries;
         if goes_on {
-            conn.write_due = self.now + self.config.write_deadline(conn);
-            self.due.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
+            conn.writes.due = self.now + self.config.write_deadline(conn);
+            self.due.timers.set(conn.writes.due, (slot, conn.cid, Timer::WriteDeadline));
             self.counters.slow_consumers += 1;
             ledger.retry_write(conn);
         }

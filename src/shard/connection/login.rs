@@ -28,12 +28,12 @@ impl Shard {
         if conn.closing.is_some() {
             return false;
         }
-        if conn.stage == Stage::Open || first.eq_ignore_ascii_case(&b'c') {
+        if conn.login.stage == Stage::Open || first.eq_ignore_ascii_case(&b'c') {
             return true;
         }
-        match self.config.access.without_connect(conn.kind()).filter(|grant| !grant.proxy_required) {
+        match self.config.access.without_connect(conn.socket.kind()).filter(|grant| !grant.proxy_required) {
             Some(grant) => self.log_in_without_connect(slot, grant),
-            None if self.config.access.delegates_without_connect(conn.kind()) => {
+            None if self.config.access.delegates_without_connect(conn.socket.kind()) => {
                 let implied = Connect { is_implied: true, ..conn.connect_so_far() };
                 self.judge(io, slot, implied);
                 false
@@ -48,7 +48,7 @@ impl Shard {
     /// `false` if the account is full.
     fn log_in_without_connect(&mut self, slot: ConnSlot, grant: Grant) -> bool {
         let conn = &mut self.local.conns[slot];
-        conn.stage = Stage::Open;
+        conn.login.stage = Stage::Open;
         let said = Connect { user: grant.user.clone(), ..conn.connect_so_far() };
         let is_admitted = self.admit(slot, grant);
         self.local.identify(slot, said);
@@ -62,7 +62,7 @@ impl Shard {
         let conn = &mut self.local.conns[slot];
         let connect = match connect::parse(json, conn.connect_so_far()) {
             Ok(mut connect) => {
-                if let Some(websocket) = &conn.websocket {
+                if let Some(websocket) = &conn.socket.websocket {
                     websocket.complete(&mut connect);
                 }
                 connect
@@ -73,8 +73,8 @@ impl Shard {
             }
         };
         // Credentials that a second CONNECT does not mention stay as they were.
-        let is_known =
-            conn.stage == Stage::Open && conn.pings.started && !connect.has_credentials() && connect.jwt.is_none();
+        let has_connected = conn.login.stage == Stage::Open && conn.pings.started;
+        let is_known = has_connected && !connect.has_credentials() && connect.jwt.is_none();
         if connect.asks_for_account {
             return self.deny(slot, connect, Refusal::ByTable);
         }
@@ -86,20 +86,21 @@ impl Shard {
 
     fn judge<I: Io>(&mut self, io: &mut I, slot: ConnSlot, connect: Connect) {
         let conn = &mut self.local.conns[slot];
-        let nonce = conn.nonce.as_deref().unwrap_or_default();
-        let client = Client { id: conn.cid, kind: conn.kind(), nonce, tls: conn.tls.as_deref(), ip: conn.peer.ip() };
+        let nonce = conn.login.nonce.as_deref().unwrap_or_default();
+        let (kind, tls) = (conn.socket.kind(), conn.socket.tls.as_deref());
+        let client = Client { id: conn.cid, kind, nonce, tls, ip: conn.socket.peer.ip() };
         match self.config.access.check(&connect, &client) {
             LoginVerdict::Granted(grant) => self.log_in(slot, connect, Some(grant)),
             LoginVerdict::Denied => self.deny(slot, connect, Refusal::ByTable),
             LoginVerdict::Undecided(check) => {
-                conn.stage = Stage::Undecided;
+                conn.login.stage = Stage::Undecided;
                 let (connect, version) = (Box::new(connect), self.config.access.version());
                 let presence = check.presence().clone();
                 // Later the poller tells.
                 if io.has_ended(slot) {
                     presence.set_leaving();
                 }
-                conn.undecided = Some(Undecided { connect, version, presence });
+                conn.login.undecided = Some(Undecided { connect, version, presence });
                 io.decide(slot, conn.cid, check);
             }
         }
@@ -115,21 +116,21 @@ impl Shard {
         for (slot, cid, decision) in std::mem::take(&mut self.decided) {
             let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid) else { continue };
             let (Stage::Undecided, None, Some(Undecided { connect, version, .. })) =
-                (conn.stage, conn.closing, conn.undecided.take())
+                (conn.login.stage, conn.closing, conn.login.undecided.take())
             else {
                 continue;
             };
             let version = if broken(Rule::OldVerdicts) { self.config.access.version() } else { version };
-            match self.config.access.confirm(decision, version, conn.kind()) {
+            match self.config.access.confirm(decision, version, conn.socket.kind()) {
                 None => self.judge(io, slot, *connect),
                 Some(Ok(grant)) => self.log_in(slot, *connect, Some(grant)),
                 Some(Err(refusal)) => self.deny(slot, *connect, refusal),
             }
             let Some(conn) = self.local.conns.get_mut(slot) else { continue };
-            if conn.stage == Stage::Undecided {
+            if conn.login.stage == Stage::Undecided {
                 continue;
             }
-            let kept = match std::mem::take(&mut conn.input) {
+            let kept = match std::mem::take(&mut conn.inflow.input) {
                 Input::Empty => Vec::new(),
                 Input::Partial(kept) | Input::Paused(kept) => kept,
                 Input::Block { .. } => unreachable!("no block is begun while a login is undecided"),
@@ -164,7 +165,7 @@ impl Shard {
             (connect.nkey, connect.user) = (None, Some(user.to_owned()));
         }
         let conn = &mut self.local.conns[slot];
-        conn.stage = Stage::Open;
+        conn.login.stage = Stage::Open;
         conn.options = ClientOptions {
             verbose: connect.verbose,
             pedantic: connect.pedantic,
@@ -199,10 +200,10 @@ impl Shard {
             return self.close(slot, CloseReason::MaximumSubscriptions);
         }
         let conn = &mut self.local.conns[slot];
-        conn.owes_info |= is_first && protocol >= 1;
+        conn.pings.owes_info |= is_first && protocol >= 1;
         if is_first {
             // CONNECT is the answer to INFO. The first ping measures better.
-            conn.pings.rtt = self.local.now.saturating_sub(conn.start.tick.nanos()).max(1);
+            conn.pings.rtt = self.local.now.saturating_sub(conn.socket.start.tick.nanos()).max(1);
             self.local.ping_soon(slot, &mut self.router.rng);
         }
         self.local.confirm(slot);
@@ -214,19 +215,19 @@ impl Shard {
         let grant = access.confined(grant);
         self.local.assign_rates(slot, grant.account, grant.proven_user());
         let conn = &mut self.local.conns[slot];
-        if std::mem::take(&mut conn.has_entered) {
+        if std::mem::take(&mut conn.login.has_entered) {
             access.account(conn.account).leave();
         }
         conn.account = grant.account;
-        conn.basis = grant.basis;
+        conn.login.basis = grant.basis;
         self.local.watch_expiry(slot);
         let conn = &mut self.local.conns[slot];
         conn.permits = grant.permissions.map(|rules| Box::new(Permits::new(rules)));
         if conn.permits.is_some() {
-            conn.read_bytes = conn.read_bytes.min(RULED_READ_BYTES);
+            conn.inflow.read_bytes = conn.inflow.read_bytes.min(RULED_READ_BYTES);
         }
-        conn.has_entered = access.account(grant.account).enter();
-        if !conn.has_entered {
+        conn.login.has_entered = access.account(grant.account).enter();
+        if !conn.login.has_entered {
             self.close(slot, CloseReason::MaximumAccountConnections);
             return false;
         }
@@ -236,7 +237,7 @@ impl Shard {
     /// The time of a user may be over.
     pub(crate) fn check_expiry(&mut self, slot: ConnSlot) {
         let conn = &self.local.conns[slot];
-        match conn.basis.token_user().and_then(|user| user.expires) {
+        match conn.login.basis.token_user().and_then(|user| user.expires) {
             Some(expires) if expires <= SystemTime::now() => self.close(slot, CloseReason::Lapsed(Lapse::User)),
             // Of an earlier login, or far from over.
             Some(_) => self.local.watch_expiry(slot),
@@ -251,8 +252,8 @@ impl Local {
         let user = connect.claim().map(|claim| claim.shown().to_owned());
         let conn = &mut self.conns[slot];
         let account = self.config.access.account(conn.account).name.clone();
-        conn.identity = Some(Box::new(ClientIdentity {
-            user: user.or_else(|| conn.identity.take().and_then(|identity| identity.user)),
+        conn.login.identity = Some(Box::new(ClientIdentity {
+            user: user.or_else(|| conn.login.identity.take().and_then(|identity| identity.user)),
             name: connect.name,
             lang: connect.lang,
             version: connect.version,
@@ -263,7 +264,7 @@ impl Local {
     /// Ends the connection when the time of its user is over.
     fn watch_expiry(&mut self, slot: ConnSlot) {
         let conn = &self.conns[slot];
-        let Some(expires) = conn.basis.token_user().and_then(|user| user.expires) else { return };
+        let Some(expires) = conn.login.basis.token_user().and_then(|user| user.expires) else { return };
         let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
         let left = u64::try_from(left.as_nanos()).unwrap_or(u64::MAX).min(EXPIRY_LOOK);
         self.due.timers.set(self.now + left, (slot, conn.cid, Timer::Expiry));

@@ -33,6 +33,43 @@ pub(crate) struct Outbound {
     class: u8,
 }
 
+/// How much the socket has taken. What is queued when it becomes full has to follow before the write deadline.
+#[derive(Debug, Default)]
+pub(crate) struct WriteProgress {
+    /// The last write did not take everything.
+    pub(crate) blocked: bool,
+    /// Total bytes taken by the kernel.
+    pub(crate) written: u64,
+    /// `written` has to reach this before the write deadline; 0 if no deadline is running.
+    goal: u64,
+    /// The write deadline that is running, nanoseconds. Earlier timers are void.
+    pub(crate) due: u64,
+    /// Bytes that had been written when the write deadline passed last.
+    written_at_deadline: u64,
+}
+
+impl WriteProgress {
+    /// A write has left so many bytes. Returns whether a new deadline is `due` for them.
+    #[inline]
+    pub(crate) fn begins_deadline(&mut self, pending: usize) -> bool {
+        debug_assert_eq!(self.blocked, pending > 0, "a write ends when the socket is full or has taken everything");
+        let is_met = self.written >= self.goal;
+        if is_met {
+            self.goal = if self.blocked { self.written + pending as u64 } else { 0 };
+        }
+        is_met && self.blocked
+    }
+
+    pub(super) fn is_overdue(&self, now: u64) -> bool {
+        self.goal != 0 && now >= self.due
+    }
+
+    /// Returns whether anything was written since a deadline passed last.
+    pub(super) fn pass_deadline(&mut self) -> bool {
+        std::mem::replace(&mut self.written_at_deadline, self.written) < self.written
+    }
+}
+
 #[derive(Debug)]
 enum Segment {
     Owned(Vec<u8>),

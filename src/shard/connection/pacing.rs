@@ -52,7 +52,7 @@ impl Conn {
         };
         let told = self.lag.told.with(origin.shard);
         if told != self.lag.told {
-            let goal = self.written + self.out.pending().saturating_sub(pace_bytes / 2) as u64;
+            let goal = self.writes.written + self.out.pending().saturating_sub(pace_bytes / 2) as u64;
             self.lag = Lag { told, ever_told: self.lag.ever_told.with(origin.shard), goal };
             signals.push((origin.shard, Signal::Lag(self.cid, LagState::Behind)));
         }
@@ -71,7 +71,7 @@ impl Local {
         if conn.closing.is_some() {
             let told = std::mem::take(&mut conn.lag).ever_told;
             self.due.signals.extend(told.iter().map(|shard| (shard, Signal::Lag(conn.cid, LagState::Closed))));
-        } else if conn.lag.told != ShardMask::default() && conn.written >= conn.lag.goal {
+        } else if conn.lag.told != ShardMask::default() && conn.writes.written >= conn.lag.goal {
             let told = std::mem::take(&mut conn.lag.told);
             self.due.signals.extend(told.iter().map(|shard| (shard, Signal::Lag(conn.cid, LagState::CaughtUp))));
         }

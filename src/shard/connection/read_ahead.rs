@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf as _, Bytes};
 
-use super::conn::Conn;
+use super::conn::{Conn, Inflow};
 use super::input::{BLOCK_READ_BYTES, Reader};
 use crate::shard::io::{Io, Recv};
 use crate::shard::memory::Use;
@@ -69,6 +69,13 @@ impl ReadAhead {
 }
 
 impl Conn {
+    pub(super) fn begin_read_ahead(&mut self) {
+        let kept = self.inflow.read_ahead.get_or_insert_default();
+        kept.catch_up_bytes = if self.neighbour.is_some() { LEAFNODE_BYTES } else { CLIENT_BYTES };
+    }
+}
+
+impl Inflow {
     /// [`Io::recv`], behind what was read ahead.
     #[inline]
     pub(super) fn receive<I: Io>(&mut self, io: &mut I, slot: ConnSlot, buffer: &mut [u8]) -> Recv {
@@ -76,11 +83,6 @@ impl Conn {
         let received = kept.catch_up(io, slot, buffer);
         self.read_ahead.take_if(|kept| kept.catch_up_bytes == 0);
         received
-    }
-
-    pub(super) fn begin_read_ahead(&mut self) {
-        let kept = self.read_ahead.get_or_insert_default();
-        kept.catch_up_bytes = if self.neighbour.is_some() { LEAFNODE_BYTES } else { CLIENT_BYTES };
     }
 
     /// Has a connection that is behind end once it has caught up.
@@ -102,7 +104,7 @@ impl Conn {
 impl Shard {
     /// For a stop: frees the connections that are behind of their rate limits, and counts them.
     pub(crate) fn hurry_paused_input(&mut self) -> usize {
-        let behind = self.local.conns.iter().filter(|(_, conn)| conn.read_ahead.is_some());
+        let behind = self.local.conns.iter().filter(|(_, conn)| conn.inflow.read_ahead.is_some());
         let slots = Vec::from_iter(behind.map(|(slot, _)| slot));
         slots.iter().for_each(|slot| self.local.lift_rates(*slot));
         slots.len()
@@ -113,7 +115,7 @@ impl Reader {
     /// One read of a paused connection. `true` if there may be more.
     pub(super) fn read_ahead<I: Io>(&mut self, io: &mut I, local: &mut Local, slot: ConnSlot) -> bool {
         let (budget, conn) = (&local.config.budget, &mut local.conns[slot]);
-        let kept = conn.read_ahead.as_mut().expect("it is paused");
+        let kept = conn.inflow.read_ahead.as_mut().expect("it is paused");
         // Clients are many, and must leave room for the output to others.
         let charged = if conn.neighbour.is_some() { kept.bytes } else { budget.used(Use::Connections) };
         let has_room = charged < budget.room_for_input() && budget.has_room_for_output(BLOCK_READ_BYTES);

@@ -89,7 +89,7 @@ impl Shard {
             let label = conn.label();
             tracing::debug!("{label} - TLS handshake complete");
             tracing::debug!("{label} - TLS version {}, cipher suite {}", facts.version, facts.cipher_suite);
-            if conn.tls.insert(Arc::from(facts)).first {
+            if conn.socket.tls.insert(Arc::from(facts)).first {
                 self.local.send_info(slot, Occasion::Other);
             }
         }
@@ -99,7 +99,8 @@ impl Shard {
     /// Closes a client whose key is not pinned any more; `false` if it has.
     pub(crate) fn enforce_pins(&mut self, slot: ConnSlot) -> bool {
         let conn = &self.local.conns[slot];
-        let may_stay = !conn.has_begun || self.config.access.pins_allow(conn.kind(), conn.tls.as_deref());
+        let may_stay =
+            !conn.socket.has_begun || self.config.access.pins_allow(conn.socket.kind(), conn.socket.tls.as_deref());
         if !may_stay {
             tracing::error!("{} - Disconnected: certificate not pinned", conn.label());
             self.close(slot, CloseReason::TlsHandshakeFailure);
@@ -110,7 +111,7 @@ impl Shard {
     /// A load balancer has told where the connection comes from.
     pub(crate) fn comes_from(&mut self, slot: ConnSlot, source: SocketAddr) {
         if let Some(conn) = self.local.conns.get_mut(slot) {
-            conn.peer = SocketAddr::new(source.ip().to_canonical(), source.port());
+            conn.socket.peer = SocketAddr::new(source.ip().to_canonical(), source.port());
         }
     }
 
@@ -118,7 +119,7 @@ impl Shard {
     pub(crate) fn proxy_header_failed<I: Io>(&mut self, io: &mut I, slot: ConnSlot, text: &str) {
         self.local.now = io.now();
         let Some(conn) = self.local.conns.get(slot).filter(|conn| conn.closing.is_none()) else { return };
-        tracing::warn!("Error reading PROXY protocol header from {}: {text}", conn.peer);
+        tracing::warn!("Error reading PROXY protocol header from {}: {text}", conn.socket.peer);
         self.close(slot, CloseReason::ParseError);
     }
 

@@ -108,7 +108,7 @@ impl Conn {
     pub(super) fn reading(&self, now: u64) -> Reading {
         match &self.stops {
             // This comes first: closing leaves a pause in force, and drops what was read ahead.
-            _ if self.closing.is_some() || self.stage == Stage::Undecided => Reading::Stopped,
+            _ if self.closing.is_some() || self.login.stage == Stage::Undecided => Reading::Stopped,
             stops if stops.is_paused => Reading::Ahead,
             stops if stops.is_held() || stops.is_suspended() => Reading::Stopped,
             stops if stops.stall_ms != 0 || now < stops.until => Reading::Stopped,
@@ -126,7 +126,7 @@ impl Local {
         match stop {
             Stop::Spill(_) if conn.stops.is_held() => return,
             Stop::Spill(_) => self.due.write(slot, conn),
-            Stop::Service | Stop::Pause | Stop::Admission => conn.reservation.progress_at = self.now,
+            Stop::Service | Stop::Pause | Stop::Admission => conn.inflow.reservation.progress_at = self.now,
             Stop::Until(_) => {}
         }
         self.make_ready(slot);
@@ -142,7 +142,7 @@ impl Local {
     /// The same, and the next read is small.
     pub(super) fn wait_at_gate(&mut self, slot: ConnSlot, wait: u64) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        conn.read_bytes = GATED_READ_BYTES;
+        conn.inflow.read_bytes = GATED_READ_BYTES;
         self.stop_for(slot, wait);
     }
 

@@ -41,7 +41,7 @@ impl Shard {
         while self.local.conns[slot].closing.is_none() {
             match parse(&bytes[at..], dialect) {
                 Ok(Step::Done(Command::Message(_), _)) if self.local.pause_before(slot, &bytes[at..]) => {
-                    self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
+                    self.local.conns[slot].inflow.input = Input::Paused(bytes[at..].to_vec());
                     break;
                 }
                 Ok(Step::Done(command, used)) => {

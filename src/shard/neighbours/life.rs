@@ -29,7 +29,8 @@ impl Shard {
         let Established { id, peer, tls, settings, unread, awaits_pong, events } = established;
         self.local.now = io.now();
         self.look(io);
-        let mut conn = Conn { tls, ..Conn::new(id, peer, Stage::Open, self.local.now) };
+        let mut conn = Conn::new(id, peer, Stage::Open, self.local.now);
+        conn.socket.tls = tls;
         conn.options = ClientOptions { verbose: false, pedantic: false, headers: settings.headers, ..conn.options };
         if let Role::Leafnode(leaf) = &settings.role {
             conn.account = leaf.account;
@@ -70,8 +71,8 @@ impl Shard {
             Instruction::Say(text) => self.local.say(slot, &text),
             Instruction::Renew(settings) => self.router.renew_settings(&mut self.local, slot, *settings),
             // Its next connection waits for this one, so the order holds.
-            Instruction::Close(CloseReason::DuplicateLeafnode) if self.local.conns[slot].has_paused_input() => {
-                self.local.conns[slot].end_when_caught_up()
+            Instruction::Close(CloseReason::DuplicateLeafnode) if self.local.conns[slot].inflow.has_paused_input() => {
+                self.local.conns[slot].inflow.end_when_caught_up()
             }
             Instruction::Close(reason) => self.close(slot, reason),
         }
@@ -95,7 +96,7 @@ impl Shard {
         let settings = self.local.neighbour(slot).descriptor.settings.clone();
         let conn = &self.local.conns[slot];
         // The answers of a paused leafnode wait behind its messages.
-        let is_read = !conn.has_paused_input();
+        let is_read = !conn.inflow.has_paused_input();
         if is_read && conn.pings.outstanding >= settings.ping_max.max(1) {
             self.local.counters.stale_connections += 1;
             return self.close(slot, CloseReason::StaleConnection);

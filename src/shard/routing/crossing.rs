@@ -845,10 +845,10 @@ impl Local {
         let Some(conn) = publisher.here.and_then(|slot| self.conns.get(slot)) else { return requester };
         requester.rtt = conn.pings.rtt;
         if share {
-            let identity = conn.identity.as_deref().cloned().unwrap_or_default();
+            let identity = conn.login.identity.as_deref().cloned().unwrap_or_default();
             let given = |text: String| Some(text).filter(|text| !text.is_empty());
-            requester.start = Some(crate::base::clock::timestamp(conn.start.label));
-            requester.host = Some(conn.peer.ip().to_canonical().to_string());
+            requester.start = Some(crate::base::clock::timestamp(conn.socket.start.label));
+            requester.host = Some(conn.socket.peer.ip().to_canonical().to_string());
             requester.id = Some(conn.cid);
             requester.user = conn.user_info();
             requester.name = given(identity.name);
@@ -857,7 +857,7 @@ impl Local {
             requester.server = Some(self.config.info.server_name.clone());
             requester.cluster.clone_from(&self.cluster.name);
             requester.kind = Some(conn.role().name().into());
-            let transport = if conn.websocket.is_some() { "websocket" } else { "nats" };
+            let transport = if conn.socket.websocket.is_some() { "websocket" } else { "nats" };
             requester.client_type = conn.neighbour.is_none().then(|| transport.into());
         }
         requester

@@ -85,7 +85,7 @@ impl Router {
 
     pub(in crate::shard) fn conn_snapshot(&self, local: &Local, slot: ConnSlot, want: &Want) -> ConnSnapshot {
         let conn: &Conn = &local.conns[slot];
-        let identity = conn.identity.as_deref().cloned().unwrap_or_default();
+        let identity = conn.login.identity.as_deref().cloned().unwrap_or_default();
         let subscriptions = if want.subscriptions {
             conn.subs.iter().map(|sub| sub_snapshot(&local.subs[*sub])).collect()
         } else {
@@ -95,9 +95,9 @@ impl Router {
             cid: conn.cid,
             kind: conn.role(),
             shard: self.siblings.shard(),
-            peer: conn.peer,
-            start: conn.start,
-            last_activity: conn.start.until(Tick::from_nanos(conn.last_activity)),
+            peer: conn.socket.peer,
+            start: conn.socket.start,
+            last_activity: conn.socket.start.until(Tick::from_nanos(conn.traffic.last_activity)),
             stop: None,
             reason: None,
             rtt_ns: conn.pings.rtt,
@@ -111,11 +111,11 @@ impl Router {
             authorized_user: identity.user,
             account: self.accounts[conn.account].name.to_string(),
             name_tag: self.config.access.account(conn.account).name_tag.clone(),
-            token_user: conn.basis.token_user().cloned(),
-            proxy: conn.basis.proxy.clone(),
+            token_user: conn.login.basis.token_user().cloned(),
+            proxy: conn.login.basis.proxy.clone(),
             permissions: conn.permits.as_ref().map(|permits| permits.rules().clone()),
-            websocket: conn.websocket.is_some(),
-            tls: conn.tls.clone(),
+            websocket: conn.socket.websocket.is_some(),
+            tls: conn.socket.tls.clone(),
             subscriptions,
         };
         if let Some(neighbour) = &conn.neighbour {

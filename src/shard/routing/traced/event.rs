@@ -151,7 +151,7 @@ impl Party {
         };
         let name = match &conn.neighbour {
             Some(neighbour) => neighbour.descriptor.settings.server_name.clone(),
-            None => conn.identity.as_ref().map(|identity| identity.name.clone()).unwrap_or_default(),
+            None => conn.login.identity.as_ref().map(|identity| identity.name.clone()).unwrap_or_default(),
         };
         Self { kind, cid: conn.cid, name }
     }
