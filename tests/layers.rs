@@ -60,7 +60,7 @@ const WIDE_TYPES: &[&str] = &[
     "config Options 84",
     "storage Config 29",
     "storage Consumer 31",
-    "storage Draft 32",
+    "storage Draft 24",
     "storage Group 27",
     "storage Segments 23",
     "storage Stream 29",

@@ -191,9 +191,7 @@ impl Decider<'_> {
         for message in stored {
             self.enforce_subject(message.subject);
         }
-        if self.draft.lag == Lag::Long {
-            self.draft.lag = Lag::Endless;
-        }
+        self.draft.crowding.note_publish();
         self.enforce_size(budget);
     }
 

@@ -4,21 +4,34 @@ use super::removing::Details;
 use super::*;
 use crate::storage::stream::change::Cause;
 
+/// How far the removal of messages whose time is over has got.
+#[derive(Debug, Default)]
+pub(super) struct Aging {
+    /// Messages whose time is over, and whose subjects have to be read for the markers that they leave.
+    pub(super) overdue: Seqs,
+    /// The age limit has seen the messages up to here: those that live are exempt.
+    pub(super) aged_upto: u64,
+    /// See [`Draft::hold_aging`].
+    pub(super) is_held: bool,
+    /// Nothing more expires before the changes up to this number are applied.
+    expired_upto: u64,
+}
+
 impl Draft {
     /// Keeps messages from expiring, or lets them again. Returns whether that is a change.
     pub(crate) fn hold_aging(&mut self, is_held: bool) -> bool {
-        std::mem::replace(&mut self.is_aging_held, is_held) != is_held
+        std::mem::replace(&mut self.aging.is_held, is_held) != is_held
     }
 
     /// Becomes the draft of another role. A hold outlasts that.
     pub(crate) fn replace(&mut self, next: Self) {
-        *self = Self { is_aging_held: self.is_aging_held, ..next };
+        *self = Self { aging: Aging { is_held: self.aging.is_held, ..next.aging }, ..next };
     }
 
     /// Whether the age limit has something to remove, or has to read before it knows.
     pub(crate) fn may_have_aged(&mut self, stream: &Stream, now: &Clock) -> bool {
         let decider = self.on(stream);
-        let (config, oldest) = (&decider.draft.config, decider.next_live(decider.draft.aged_upto + 1));
+        let (config, oldest) = (&decider.draft.config, decider.next_live(decider.draft.aging.aged_upto + 1));
         let is_due = |details: Details<'_>| config.aged_at(now, details.time).is_some_and(|due| due <= now.tick());
         config.max_age.is_some() && oldest <= decider.draft.last && decider.details(oldest).is_none_or(is_due)
     }
@@ -30,7 +43,7 @@ impl Draft {
 
     /// The first changes when messages go because of their age, the second when because of their own time.
     pub(crate) fn aging_progress(&self) -> (u64, u64) {
-        (self.aged_upto, self.expired_upto)
+        (self.aging.aged_upto, self.aging.expired_upto)
     }
 }
 
@@ -39,24 +52,22 @@ impl Decider<'_> {
     /// [`Settled::Done`].
     #[must_use]
     pub(crate) fn next_deadline(&self, now: &Clock) -> Option<Tick> {
-        if self.draft.is_aging_held {
+        if self.draft.aging.is_held {
             return None;
         }
         let config = &self.draft.config;
-        let oldest = config.max_age.and_then(|_| self.details(self.next_live(self.draft.aged_upto + 1)));
+        let oldest = config.max_age.and_then(|_| self.details(self.next_live(self.draft.aging.aged_upto + 1)));
         let aged = oldest.and_then(|oldest| config.aged_at(now, oldest.time));
         let expired = self.stream.expiry.next().filter(|_| self.may_expire()).map(|time| now.tick_of(time));
-        // A commit that empties the queue is followed by a settle.
-        let shrinks = self.draft.shrinks_at.filter(|_| self.draft.queue.len() == 0);
-        [aged, expired, self.stream.ids_end(now), shrinks].into_iter().flatten().min()
+        [aged, expired, self.stream.ids_end(now), self.draft.queue.shrinks_at()].into_iter().flatten().min()
     }
 
     /// The stream lists a message as due until its removal is applied. So that the same ones are not passed again and
     /// again, each round waits for the commit of the one before.
     fn may_expire(&self) -> bool {
         !self.draft.config.sealed
-            && self.draft.overdue.is_empty()
-            && self.draft.expired_upto <= self.draft.queue.applied()
+            && self.draft.aging.overdue.is_empty()
+            && self.draft.aging.expired_upto <= self.draft.queue.applied()
     }
 
     /// Removes committed messages whose own time has come. Returns whether to look again after the next commit.
@@ -77,7 +88,7 @@ impl Decider<'_> {
                 self.retire(now, seq, None, recorder);
             }
         }
-        self.draft.expired_upto = self.draft.queue.end();
+        self.draft.aging.expired_upto = self.draft.queue.end();
         true
     }
 
@@ -85,7 +96,7 @@ impl Decider<'_> {
     pub(super) fn age(&mut self, now: &Clock, budget: &mut usize, recorder: &mut impl Recorder) -> Option<u64> {
         self.draft.config.max_age?;
         while *budget > 0 {
-            let seq = Some(self.next_live(self.draft.aged_upto + 1)).filter(|seq| *seq <= self.draft.last)?;
+            let seq = Some(self.next_live(self.draft.aging.aged_upto + 1)).filter(|seq| *seq <= self.draft.last)?;
             let Some(details) = self.details(seq) else { return Some(seq) };
             let is_exempt = match self.draft.queue.message(seq) {
                 Some(queued) => queued.expires == Some(NEVER),
@@ -96,7 +107,7 @@ impl Decider<'_> {
                 self.spend(budget, Some(details));
                 self.retire(now, seq, Some(details), recorder);
             }
-            self.draft.aged_upto = seq;
+            self.draft.aging.aged_upto = seq;
         }
         None
     }
@@ -114,7 +125,7 @@ impl Decider<'_> {
             return self.evict(seq, details, Cause::Other);
         }
         let Some(details) = details.or_else(|| self.details(seq)) else {
-            self.draft.overdue.insert(seq);
+            self.draft.aging.overdue.insert(seq);
             return;
         };
         let subject = self.draft.queue.subject(details.subject).to_vec();

@@ -197,9 +197,9 @@ impl Decider<'_> {
     pub(super) fn awaits_front(&mut self, now: Tick, subject: &[u8], earlier: u64) -> bool {
         let is_waiting = self.draft.fronts.as_ref().is_some_and(|fronts| fronts.owed_since.is_some());
         let awaits_head = is_waiting && self.draft.first <= self.draft.last && self.details(self.draft.first).is_none();
-        let Draft { fronts, owed, crowded, .. } = self.draft;
+        let Draft { fronts, owed, crowding, .. } = self.draft;
         let fronts = fronts.get_or_insert_default();
-        if crowded.contains_key(subject) {
+        if crowding.subjects.contains_key(subject) {
             return false;
         }
         // The subject may not be full after all. The end of a large purge is not in sight.
@@ -210,7 +210,7 @@ impl Decider<'_> {
         fronts.owed_since = None;
         // Nor is that of the searches after a lower limit, which go first.
         let may_come =
-            self.advance_fronts().is_some() && self.draft.crowded.is_empty() && self.draft.has_short_fronts();
+            self.advance_fronts().is_some() && self.draft.crowding.subjects.is_empty() && self.draft.has_short_fronts();
         if self.knows_front(subject, earlier as usize + 1) {
             return false;
         }

@@ -12,13 +12,48 @@ pub(super) const LAG_NS: i64 = 1_000_000_000;
 
 /// How long there have been crowded subjects without a break.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Lag {
+enum Lag {
     #[default]
     None,
     Since(Tick),
     Long,
     /// Publishes still come, and may crowd subjects as fast as those are read for: nothing waits for the end of that.
     Endless,
+}
+
+/// The subjects that are above their limit, and whether anything waits for the end of that.
+#[derive(Debug, Default)]
+pub(super) struct Crowding {
+    /// Subjects that may have too many messages, each with the number from which its oldest are to be looked for.
+    pub(super) subjects: BTreeMap<Box<[u8]>, u64>,
+    lag: Lag,
+}
+
+impl Crowding {
+    pub(super) fn note_lag(&mut self, now: Tick) {
+        self.lag = match self.lag {
+            _ if self.subjects.is_empty() => Lag::None,
+            Lag::None => Lag::Since(now),
+            Lag::Since(since) if now >= since + LAG_NS => Lag::Long,
+            lag => lag,
+        };
+    }
+
+    #[inline]
+    pub(super) fn note_publish(&mut self) {
+        if self.lag == Lag::Long {
+            self.lag = Lag::Endless;
+        }
+    }
+
+    pub(super) fn is_endless(&self) -> bool {
+        self.lag == Lag::Endless
+    }
+
+    /// Whether there are crowded subjects that come before other work.
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.subjects.is_empty() && !self.is_endless()
+    }
 }
 
 impl Decider<'_> {
@@ -28,17 +63,17 @@ impl Decider<'_> {
         let Some(max) = self.draft.config.max_per_subject else { return };
         self.follow_subjects();
         let Some(view) = self.subject(subject).filter(|view| view.subject.count > max) else {
-            if !self.draft.crowded.is_empty() {
-                self.draft.crowded.remove(subject);
+            if !self.draft.crowding.subjects.is_empty() {
+                self.draft.crowding.subjects.remove(subject);
             }
             return;
         };
         if !view.is_listed() {
             let (last, excess) = (view.subject.last, view.subject.count - max);
             if self.remove_front(subject, last, excess) {
-                self.draft.crowded.remove(subject);
-            } else if !self.draft.crowded.contains_key(subject) {
-                self.draft.crowded.insert(subject.into(), 0);
+                self.draft.crowding.subjects.remove(subject);
+            } else if !self.draft.crowding.subjects.contains_key(subject) {
+                self.draft.crowding.subjects.insert(subject.into(), 0);
             }
             return;
         }
@@ -61,8 +96,8 @@ impl Decider<'_> {
                 self.account_lost(kept.seq, details);
             }
         }
-        if !self.draft.crowded.is_empty() {
-            self.draft.crowded.remove(subject);
+        if !self.draft.crowding.subjects.is_empty() {
+            self.draft.crowding.subjects.remove(subject);
         }
     }
 
@@ -70,11 +105,11 @@ impl Decider<'_> {
     pub(super) fn enforce_subjects(&mut self, budget: &mut usize) {
         while *budget > 0
             && let Some((subject, from)) =
-                self.draft.crowded.first_key_value().map(|(subject, from)| (subject.clone(), *from))
+                self.draft.crowding.subjects.first_key_value().map(|(subject, from)| (subject.clone(), *from))
         {
             *budget -= 1;
             self.enforce_subject(&subject);
-            if !self.draft.crowded.contains_key(&subject) {
+            if !self.draft.crowding.subjects.contains_key(&subject) {
                 continue;
             }
             // After a loss, the messages that are too many may not be there.
@@ -83,20 +118,20 @@ impl Decider<'_> {
             if !self.draft.owed.is_empty() || self.subject(&subject).is_some_and(may_be_found) {
                 return;
             }
-            self.draft.crowded.remove(&subject);
+            self.draft.crowding.subjects.remove(&subject);
         }
     }
 
     /// Notes every subject that has too many messages.
     pub(super) fn find_crowded(&mut self) {
-        self.draft.crowded.clear();
+        self.draft.crowding.subjects.clear();
         self.draft.fronts = None;
         let Some(max) = self.draft.config.max_per_subject else { return };
         self.follow_subjects();
-        let Draft { overlay, crowded, .. } = self.draft;
+        let Draft { overlay, crowding, .. } = self.draft;
         let Stream { subjects, messages, owed, lost, .. } = self.stream;
         overlay.visit_crowded(subjects, messages + owed.len() + lost, max, |subject| {
-            crowded.insert(subject.into(), 0);
+            crowding.subjects.insert(subject.into(), 0);
         });
     }
 
@@ -104,7 +139,7 @@ impl Decider<'_> {
     #[inline]
     pub(super) fn enforce_size(&mut self, budget: &mut usize) {
         // A subject that has too many goes first: then fewer of the oldest must.
-        if !self.draft.crowded.is_empty() {
+        if !self.draft.crowding.subjects.is_empty() {
             return;
         }
         while *budget > 0 && self.draft.has_too_many() {
@@ -123,20 +158,11 @@ impl Decider<'_> {
 }
 
 impl Draft {
-    pub(super) fn note_lag(&mut self, now: Tick) {
-        self.lag = match self.lag {
-            _ if self.crowded.is_empty() => Lag::None,
-            Lag::None => Lag::Since(now),
-            Lag::Since(since) if now >= since + LAG_NS => Lag::Long,
-            lag => lag,
-        };
-    }
-
     /// Whether publishes have to wait: the limits on size rest while subjects are read for, and are exceeded by an eighth.
     #[inline]
     pub(super) fn is_overrun(&self) -> bool {
         let is_far_above = |amount: u64, max: Option<u64>| max.is_some_and(|max| amount.saturating_sub(max) > max / 8);
-        !self.crowded.is_empty()
+        !self.crowding.subjects.is_empty()
             && (is_far_above(self.messages, self.config.max_messages)
                 || is_far_above(self.bytes, self.config.max_bytes))
     }

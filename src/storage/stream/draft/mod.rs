@@ -36,10 +36,11 @@ use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
+use self::aging::Aging;
 use self::expectations::Expectations;
 use self::fronts::Fronts;
 pub(crate) use self::fronts::MemorySupply;
-use self::limits::Lag;
+use self::limits::Crowding;
 use self::overlay::Overlay;
 use self::owed::OwedFilters;
 use self::purge::Gather;
@@ -55,9 +56,6 @@ use crate::storage::log::{Durable, Message};
 
 /// Entries that nobody waits for ride along with a later commit, unless so many changes are queued.
 const RIDING_MAX: usize = 4096;
-
-/// How long a draft keeps the memory of a large commit for the next ones: to grow anew for each costs page faults.
-const MEMORY_KEPT_NS: i64 = 100_000_000;
 
 /// See the module. Its numbers are those that the stream will have.
 #[derive(Debug, Default)]
@@ -77,30 +75,13 @@ pub struct Draft {
     overlay: Overlay,
     /// The ids in the queue, with the numbers and times of their messages.
     ids: HashMap<u128, (u64, Time), RandomState>,
-    /// The stream's last number before the entry that is being decided.
-    entry_at: u64,
+    awaited: AwaitedCommits,
 
-    /// What the newest entry waits for.
-    latest: Pending,
-    /// The same of the newest entry whose effect a client may expect before it is committed.
-    expected: Pending,
-    /// The same of the newest entry that removes messages without a word to consumers.
-    consumed: Pending,
-
-    /// Subjects that may have too many messages, each with the number from which its oldest are to be looked for.
-    crowded: BTreeMap<Box<[u8]>, u64>,
-    lag: Lag,
+    crowding: Crowding,
     fronts: Option<Box<Fronts>>,
-    /// Messages whose time is over, and whose subjects have to be read for the markers that they leave.
-    overdue: Seqs,
-    /// The age limit has seen the messages up to here: those that live are exempt.
-    aged_upto: u64,
-    /// See [`Draft::hold_aging`].
-    is_aging_held: bool,
+    aging: Aging,
     /// The last settle has left work that limits demand.
     is_behind: bool,
-    /// Nothing more expires before the changes up to this number are applied.
-    expired_upto: u64,
     /// Nothing more is read before the changes up to this number are applied: a read has missed messages.
     missed_upto: u64,
     /// What the block that was asked for is read for.
@@ -110,8 +91,17 @@ pub struct Draft {
     owed_filters: OwedFilters,
     recount: Option<Box<Recount>>,
     next_sweep: Tick,
-    /// When the memory that the queue has grown by is given back.
-    shrinks_at: Option<Tick>,
+}
+
+/// Commits that answers depend on. Each is [`Pending::NONE`] once it has come.
+#[derive(Debug, Default)]
+struct AwaitedCommits {
+    /// What the newest entry waits for.
+    latest: Pending,
+    /// The same of the newest entry whose effect a client may expect before it is committed.
+    expected: Pending,
+    /// The same of the newest entry that removes messages without a word to consumers.
+    consumed: Pending,
 }
 
 /// A draft on its stream.
@@ -150,7 +140,7 @@ impl Draft {
             last_time: stream.last_time,
             last_id: stream.last_id,
             owed: stream.owed.clone(),
-            entry_at: stream.last,
+            queue: Queue::behind(stream.last),
             next_sweep: Tick::MIN,
             ..Self::default()
         }
@@ -185,7 +175,8 @@ impl Draft {
         if !self.ids.is_empty() {
             self.ids.retain(|_, (seq, _)| *seq > stream.last);
         }
-        for pending in [&mut self.latest, &mut self.expected, &mut self.consumed] {
+        let AwaitedCommits { latest, expected, consumed } = &mut self.awaited;
+        for pending in [latest, expected, consumed] {
             if proof.is_some_and(|proof| proof.covers(*pending)) {
                 *pending = Pending::NONE;
             }
@@ -194,19 +185,6 @@ impl Draft {
             let decided = (self.first, self.last, self.messages, self.bytes);
             assert_eq!((stream.first, stream.last, stream.messages, stream.bytes), decided, "applied as decided");
             debug_assert!(self.doomed.is_empty() && self.owed.len() == stream.owed.len(), "applied as decided");
-        }
-    }
-
-    /// Gives back memory when that is due: the stream may rest from now on, with many others.
-    fn shrink(&mut self, now: Tick) {
-        if self.queue.len() == 0
-            && self.queue.has_grown()
-            && *self.shrinks_at.get_or_insert(now + MEMORY_KEPT_NS) <= now
-        {
-            self.queue.shrink();
-            self.overlay.shrink();
-            self.ids.shrink_to(1);
-            self.shrinks_at = None;
         }
     }
 
@@ -249,7 +227,7 @@ impl Draft {
     /// What is committed when all that was decided so far is.
     #[must_use]
     pub(crate) fn pending(&self) -> Pending {
-        self.latest
+        self.awaited.latest
     }
 
     /// Whether each message that was removed has its account.
@@ -261,27 +239,27 @@ impl Draft {
     /// Whether a read or a commit is under way, after which the stream settles.
     #[must_use]
     pub(crate) fn waits_for_disk(&self) -> bool {
-        self.search.is_some() || !self.latest.is_none()
+        self.search.is_some() || !self.awaited.latest.is_none()
     }
 
     /// Each commit after `before` that something is waiting for, ascending.
     pub(crate) fn pending_after(&self, before: Pending) -> impl Iterator<Item = Pending> {
-        let earlier = self.queue.pending_after(before).filter(|pending| *pending < self.latest);
-        earlier.chain(Some(self.latest).filter(|latest| *latest > before))
+        let earlier = self.queue.pending_after(before).filter(|pending| *pending < self.awaited.latest);
+        earlier.chain(Some(self.awaited.latest).filter(|latest| *latest > before))
     }
 
     /// What a reader has to wait for, because a client may know of it already: publishes that were acknowledged early,
     /// and the removal of what is too old or consumed.
     #[must_use]
     pub(crate) fn expected(&self) -> Pending {
-        self.expected
+        self.awaited.expected
     }
 
     /// What a consumer with a new position or new filters has to wait for. Consumers do not hear of the removal of what
     /// none of them needed when it was decided.
     #[must_use]
     pub(crate) fn consumed(&self) -> Pending {
-        self.consumed
+        self.awaited.consumed
     }
 
     /// What an answer about one message waits for.
@@ -292,7 +270,7 @@ impl Draft {
 
     /// Answers about the stream wait for this, too.
     pub(crate) fn note_pending(&mut self, after: Pending) {
-        self.latest = self.latest.max(after);
+        self.awaited.latest = self.awaited.latest.max(after);
     }
 
     /// What an answer waits for that depends on `pending`.
@@ -301,7 +279,7 @@ impl Draft {
     }
 
     fn refused(&self, why: RefusalReason) -> Refused {
-        Refused { why, after: self.promise(self.latest) }
+        Refused { why, after: self.promise(self.awaited.latest) }
     }
 }
 
@@ -312,7 +290,7 @@ impl<'a> Decider<'a> {
         self.draft.config = config.shared();
         self.draft.queue.push(&Change::Configure(Arc::clone(&self.draft.config)));
         self.close(after);
-        (self.draft.aged_upto, self.draft.is_behind) = (0, true);
+        (self.draft.aging.aged_upto, self.draft.is_behind) = (0, true);
         self.find_crowded();
     }
 
@@ -361,32 +339,31 @@ impl<'a> Decider<'a> {
     /// depends on them waits for.
     #[inline]
     fn record(&mut self, messages: &[Message<'_>], urgency: Urgency, recorder: &mut impl Recorder) -> Pending {
-        let Draft { queue, entry_at, .. } = self.draft;
+        let queue = &mut self.draft.queue;
         if queue.open() < queue.end() {
             let urgency = if queue.len() > RIDING_MAX { Urgency::Now } else { urgency };
-            let changes = Changes { queue, at: *entry_at };
             let mut record_bytes = SmallVec::with_capacity(messages.len());
-            let entry = Entry { first_live: self.stream.first, messages, changes, urgency };
+            let entry = Entry { first_live: self.stream.first, messages, changes: Changes { queue }, urgency };
             let after = recorder.record(&entry, &mut record_bytes);
             assert_eq!(record_bytes.len(), messages.len(), "the log tells the size of each message");
             queue.set_record_bytes(&record_bytes);
             self.close(after);
         }
-        self.draft.promise(self.draft.latest)
+        self.draft.promise(self.draft.awaited.latest)
     }
 
     /// Records removals that were asked for. Their answer waits for the commit also where publishes are acknowledged
     /// early: consumers deliver a message until its removal is committed.
     fn record_request(&mut self, recorder: &mut impl Recorder) -> Pending {
         self.record(&[], Urgency::Now, recorder);
-        self.draft.latest
+        self.draft.awaited.latest
     }
 
     /// Records removals that nobody waits for. They ride along with a later commit, unless a reader comes first.
     fn record_lazily(&mut self, recorder: &mut impl Recorder) {
         if self.draft.queue.open() < self.draft.queue.end() {
             self.record(&[], Urgency::RideAlong, recorder);
-            self.draft.expected = self.draft.latest;
+            self.draft.awaited.expected = self.draft.awaited.latest;
         }
     }
 
@@ -394,10 +371,9 @@ impl<'a> Decider<'a> {
     fn close(&mut self, after: Pending) {
         let draft = &mut *self.draft;
         draft.note_pending(after);
-        draft.queue.close(draft.latest, draft.last);
-        draft.entry_at = draft.last;
+        draft.queue.close(draft.awaited.latest, draft.last);
         if draft.config.durability == Durability::Interval {
-            draft.expected = draft.latest;
+            draft.awaited.expected = draft.awaited.latest;
         }
     }
 }

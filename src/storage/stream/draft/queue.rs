@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use crate::base::clock::Tick;
 use crate::base::subject::is_same;
 use crate::storage::log::{Durable, Pending};
 use crate::storage::stream::change::{self, Change, Stored};
@@ -13,6 +14,9 @@ use crate::storage::stream::{PREFETCHED_IDS, Stream};
 /// An idle queue keeps the memory of so many changes, and of so many bytes of subjects.
 const KEPT_CHANGES: usize = 4;
 const KEPT_TEXT: usize = 128;
+
+/// How long a draft keeps the memory of a large commit for the next ones: to grow anew for each costs page faults.
+const MEMORY_KEPT_NS: i64 = 100_000_000;
 
 /// A subject in a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,14 +56,16 @@ pub(super) struct Queue {
     texts_gone: usize,
     /// Publishes often come in rows, and an account follows its successor on the same subject.
     last_text: Text,
+    /// The stream's last number before the entry that is being decided.
+    entry_at: u64,
+    /// When the memory that it has grown by is given back.
+    shrinks_at: Option<Tick>,
 }
 
 /// The changes of one entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Changes<'a> {
     pub(super) queue: &'a Queue,
-    /// The stream's last number before them.
-    pub(super) at: u64,
 }
 
 impl Changes<'_> {
@@ -73,11 +79,15 @@ impl Changes<'_> {
     /// Appends the record of all but the messages; nothing if there is nothing else.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
-        change::encode(self.at, self.queue.since(self.queue.open()), out);
+        change::encode(self.queue.entry_at, self.queue.since(self.queue.open()), out);
     }
 }
 
 impl Queue {
+    pub(super) fn behind(last_seq: u64) -> Self {
+        Self { entry_at: last_seq, ..Self::default() }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.changes.len()
     }
@@ -179,6 +189,7 @@ impl Queue {
     /// Ends the entry that is being decided. It is committed with `after`.
     #[inline]
     pub(super) fn close(&mut self, after: Pending, last_seq: u64) {
+        self.entry_at = last_seq;
         let commit = Commit { after, end: self.end(), last_seq };
         match self.commits.back_mut() {
             Some(newest) if newest.after == after => *newest = commit,
@@ -200,16 +211,23 @@ impl Queue {
         self.commits.range(self.commits.partition_point(|commit| commit.after <= before)..).map(|commit| commit.after)
     }
 
-    /// Whether it has more memory than an idle one keeps.
-    pub(super) fn has_grown(&self) -> bool {
-        self.changes.capacity() > KEPT_CHANGES || self.texts.capacity() > KEPT_TEXT
+    /// When [`Queue::shrink`] is due. A commit that empties the queue is followed by a settle.
+    pub(super) fn shrinks_at(&self) -> Option<Tick> {
+        self.shrinks_at.filter(|_| self.changes.is_empty())
     }
 
-    pub(super) fn shrink(&mut self) {
+    /// Gives back memory when that is due: the stream may rest from now on, with many others. Returns whether it has.
+    pub(super) fn shrink(&mut self, now: Tick) -> bool {
+        let has_grown = self.changes.capacity() > KEPT_CHANGES || self.texts.capacity() > KEPT_TEXT;
+        if !self.changes.is_empty() || !has_grown || now < *self.shrinks_at.get_or_insert(now + MEMORY_KEPT_NS) {
+            return false;
+        }
+        self.shrinks_at = None;
         self.changes.shrink_to(KEPT_CHANGES);
         self.stores.shrink_to(KEPT_CHANGES);
         self.commits.shrink_to(KEPT_CHANGES);
         self.texts.shrink_to(KEPT_TEXT);
+        true
     }
 
     /// Takes out the changes of the entries that wait for nothing, or for what `proof` covers.

@@ -48,7 +48,7 @@ impl<'a> Decider<'a> {
         }
         if self.draft.messages < before {
             self.record_lazily(recorder);
-            self.draft.consumed = self.draft.latest;
+            self.draft.awaited.consumed = self.draft.awaited.latest;
         }
     }
 
@@ -104,7 +104,7 @@ impl<'a> Decider<'a> {
             }
         }
         self.draft.messages -= 1;
-        self.draft.overdue.remove(seq);
+        self.draft.aging.overdue.remove(seq);
         if seq == self.draft.first {
             self.move_first(seq + 1);
         } else {
@@ -139,8 +139,8 @@ impl<'a> Decider<'a> {
         draft.queue.push(&Change::Remove { first: draft.first, last: draft.last, cause });
         draft.overlay.clear(&draft.queue);
         (draft.first, draft.messages, draft.bytes) = (draft.last + 1, 0, 0);
-        (draft.owed, draft.overdue, draft.recount) = Default::default();
-        draft.crowded.clear();
+        (draft.owed, draft.aging.overdue, draft.recount) = Default::default();
+        draft.crowding.subjects.clear();
     }
 
     /// Removes the messages of a range: those whose details are known one by one, the others together. Those
@@ -176,7 +176,7 @@ impl<'a> Decider<'a> {
         if is_front {
             self.move_first(start);
         }
-        self.draft.overdue.remove_range(range.clone());
+        self.draft.aging.overdue.remove_range(range.clone());
         if cause.is_damage() {
             self.draft.owed.remove_range(range);
         }

@@ -59,7 +59,10 @@ impl Draft {
     /// commits, and at [`Decider::next_deadline`]. The stream only lets go of what it need not know.
     pub fn settle(&mut self, stream: &mut Stream, now: &Clock, recorder: &mut impl Recorder) -> Settled {
         stream.forget_ids(now);
-        self.shrink(now.tick());
+        if self.queue.shrink(now.tick()) {
+            self.overlay.shrink();
+            self.ids.shrink_to(1);
+        }
         let vague = stream.first_vague();
         self.on(stream).settle(now, vague, recorder)
     }
@@ -177,8 +180,11 @@ impl Draft {
     /// account.
     #[must_use]
     pub(crate) fn is_settled(&self) -> bool {
-        let keeps_limits = self.crowded.is_empty() && !self.has_too_many() && !self.has_too_many_bytes();
-        (keeps_limits || self.lag == Lag::Endless) && !self.is_behind && self.owed.is_empty() && self.overdue.is_empty()
+        let keeps_limits = self.crowding.subjects.is_empty() && !self.has_too_many() && !self.has_too_many_bytes();
+        (keeps_limits || self.crowding.is_endless())
+            && !self.is_behind
+            && self.owed.is_empty()
+            && self.aging.overdue.is_empty()
     }
 }
 
@@ -195,13 +201,13 @@ impl Decider<'_> {
         self.sweep_gathers(now);
         // What a subject had too many of goes first: what has expired since was still one of them.
         self.enforce_subjects(&mut budget);
-        self.draft.note_lag(now.tick());
-        if matches!(self.draft.lag, Lag::None | Lag::Endless) && !self.draft.is_aging_held {
+        self.draft.crowding.note_lag(now.tick());
+        if !self.draft.crowding.is_awaited() && !self.draft.aging.is_held {
             more_expire = self.expire(now, &mut budget, recorder);
             self.record(&[], Urgency::Now, recorder);
             let before = self.draft.messages();
             unknown_age = self.age(now, &mut budget, recorder);
-            if self.draft.messages() < before && !self.draft.crowded.is_empty() {
+            if self.draft.messages() < before && !self.draft.crowding.subjects.is_empty() {
                 reach(Branch::CrowdedSubjectExpired);
             }
             // A steady stream ages all the time, and that must not double its flushes.
@@ -219,7 +225,7 @@ impl Decider<'_> {
         if budget == 0 {
             return Settled::Again;
         }
-        if self.draft.queue.len() > 0 && self.draft.latest.is_none() {
+        if self.draft.queue.len() > 0 && self.draft.awaited.latest.is_none() {
             // That is applied at once, and the stream must not change between the request for a block and its details.
             return Settled::AfterCommit;
         }
@@ -249,7 +255,7 @@ impl Decider<'_> {
     /// What must be read next, and where if that is committed.
     fn wanted(&mut self, vague: Option<SubjectId>, unknown_age: Option<u64>) -> Option<(Target, Option<Block>)> {
         let stream = self.stream;
-        for (target, seqs) in [(Target::Owed, &self.draft.owed), (Target::Overdue, &self.draft.overdue)] {
+        for (target, seqs) in [(Target::Owed, &self.draft.owed), (Target::Overdue, &self.draft.aging.overdue)] {
             if let Some((from, upto)) = seqs.min().zip(seqs.max()) {
                 // One message alone is read by itself.
                 let narrowed = |block: Block| match seqs.count(from..=block.upto) {
@@ -259,7 +265,7 @@ impl Decider<'_> {
                 return Some((target, stream.block_from(from, upto).map(narrowed)));
             }
         }
-        if self.draft.lag != Lag::Endless && !self.draft.crowded.is_empty() {
+        if self.draft.crowding.is_awaited() {
             return self.wanted_for_crowd();
         }
         let fronts = self.advance_fronts().map(|from| (Target::Fronts, stream.block_from(from, stream.last)));
@@ -292,7 +298,7 @@ impl Decider<'_> {
     }
 
     fn wanted_for_crowd(&mut self) -> Option<(Target, Option<Block>)> {
-        let (text, from) = self.draft.crowded.first_key_value().map(|(text, from)| (text.clone(), *from))?;
+        let (text, from) = self.draft.crowding.subjects.first_key_value().map(|(text, from)| (text.clone(), *from))?;
         let seqs = self.seqs_of(&text, from);
         Some((Target::Crowd(text), self.stream.block_from(*seqs.start(), *seqs.end())))
     }
@@ -339,7 +345,9 @@ impl Decider<'_> {
                 continue;
             }
             match target {
-                Target::Overdue if self.draft.overdue.contains(seq) => self.retire(now, seq, Some(details), recorder),
+                Target::Overdue if self.draft.aging.overdue.contains(seq) => {
+                    self.retire(now, seq, Some(details), recorder)
+                }
                 Target::Crowd(crowded) if **crowded == *subject && self.is_too_many(subject, seq) => {
                     self.evict(seq, Some(details), Cause::Other);
                 }
@@ -348,7 +356,7 @@ impl Decider<'_> {
         }
         if let Target::Crowd(subject) = target {
             self.enforce_subject(subject);
-            if let Some(from) = self.draft.crowded.get_mut(subject) {
+            if let Some(from) = self.draft.crowding.subjects.get_mut(subject) {
                 *from = reading.block.upto + 1;
             }
         }
