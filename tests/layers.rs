@@ -59,7 +59,6 @@ const PLAIN_DATA_METHODS_MAX: usize = 12;
 const WIDE_TYPES: &[&str] = &[
     "config Options 84",
     "storage Config 29",
-    "storage Consumer 31",
     "storage Draft 24",
     "storage Group 27",
     "storage Segments 23",

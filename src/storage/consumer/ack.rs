@@ -56,10 +56,10 @@ impl Consumer {
         self.clear_delay(seq);
         if delay_ns > 0 {
             self.ledger.wait(place, now.tick() + delay_ns);
-            self.delays.insert(seq, Delay { since: now.time(), duration_ns: delay_ns });
+            self.redelivery.delays.insert(seq, Delay { since: now.time(), duration_ns: delay_ns });
             self.changes.delay_changed(seq);
         } else if self.ledger.refuse(place) {
-            self.enqueue(seq);
+            self.redelivery.enqueue(seq, &self.ledger);
         }
         Reply::Done(touched)
     }
@@ -97,7 +97,7 @@ impl Consumer {
     /// Nanoseconds since the last delivery of a message that is to be acknowledged, or since the last word of it.
     pub(crate) fn open_for(&self, now: Tick, seq: u64) -> Option<i64> {
         let entry = self.ledger.get(self.ledger.find(seq)?);
-        let delay = self.delays.get(&seq).map(|delay| delay.duration_ns);
+        let delay = self.redelivery.delays.get(&seq).map(|delay| delay.duration_ns);
         let wait = delay.unwrap_or_else(|| self.wait_ns(entry.owner, entry.deliveries));
         (!entry.is_queued()).then(|| (now - entry.deadline).saturating_add(wait))
     }
@@ -155,7 +155,7 @@ impl Consumer {
 
     /// A message that was given up is received after all.
     fn ack_given_up(&mut self, seq: u64) {
-        if self.exhausted.remove(seq) {
+        if self.redelivery.exhausted.remove(seq) {
             self.changes.acknowledged(seq);
             self.tell_acknowledged(seq);
         }
@@ -177,9 +177,9 @@ impl Consumer {
 
     /// Accounts of an entry that has left the ledger.
     pub(super) fn account_removed(&mut self, entry: &PendingAck) {
-        self.repeated -= u64::from(entry.deliveries > 1);
-        if !self.delays.is_empty() {
-            self.delays.remove(&entry.seq);
+        self.redelivery.repeated -= u64::from(entry.deliveries > 1);
+        if !self.redelivery.delays.is_empty() {
+            self.redelivery.delays.remove(&entry.seq);
         }
         self.give_back(entry.owner);
     }

@@ -5,6 +5,7 @@ use super::event::Event;
 use super::ledger::{NOBODY, PendingAck};
 use super::recipients::members::MemberId;
 use super::recipients::requests::RequestId;
+use super::records::changes::Changes;
 use super::records::persist::RESERVED_BLOCK;
 use super::state::Consumer;
 use crate::base::clock::{Tick, Time};
@@ -93,6 +94,37 @@ pub struct Delivery {
     pub(crate) num_pending: u64,
 }
 
+/// The numbers that a consumer gives its deliveries. None is used before its reservation is on disk.
+#[derive(Debug, Default)]
+pub(super) struct DeliveryNumbers {
+    /// The number of the next delivery.
+    pub(super) next: u64,
+    /// Numbers up to this one are reserved, or will be with the next delta.
+    pub(super) reserved: u64,
+    /// Numbers up to this one may be used.
+    pub(super) reserved_durable: u64,
+    /// Of a watcher, from its opening to its next delivery: no later message can have got a number without a record.
+    pub(super) last_at_opening: Option<u64>,
+    /// See [`Consumer::commit_deliveries`].
+    pub(super) commits_deliveries: bool,
+}
+
+impl DeliveryNumbers {
+    /// Whether the next delivery has a number. Asks for more in time.
+    #[inline]
+    fn may_take(&mut self, changes: &mut Changes) -> bool {
+        if self.commits_deliveries {
+            // Only its creation and a reset reserve any, and their answers come first.
+            return changes.recording && self.reserved_durable >= self.reserved;
+        }
+        if self.next + RESERVED_BLOCK / 2 > self.reserved && changes.recording {
+            self.reserved = self.next + RESERVED_BLOCK;
+            changes.reserve();
+        }
+        self.next <= self.reserved_durable
+    }
+}
+
 /// The length of numbers with dots between them.
 fn bytes_of(numbers: [u64; 5]) -> u64 {
     numbers.iter().map(|number| u64::from(number.checked_ilog10().unwrap_or(0)) + 2).sum::<u64>() - 1
@@ -103,29 +135,29 @@ impl Consumer {
     /// numbers. Returns `false` for one that has no records.
     pub(crate) fn commit_deliveries(&mut self) -> bool {
         if self.changes.recording {
-            (self.commits_deliveries, self.next_consumer_seq) = (true, self.delivered.consumer_seq + 1);
+            (self.numbers.commits_deliveries, self.numbers.next) = (true, self.delivered.consumer_seq + 1);
         }
-        self.commits_deliveries
+        self.numbers.commits_deliveries
     }
 
     /// The number of its next delivery, if those [are committed](Consumer::commit_deliveries) before they leave.
     pub(crate) fn next_to_commit(&self) -> Option<u64> {
-        self.commits_deliveries.then_some(self.next_consumer_seq)
+        self.numbers.commits_deliveries.then_some(self.numbers.next)
     }
 
     /// What to deliver now.
     pub(crate) fn next(&mut self, now: Tick) -> Want {
         self.expire(now);
-        if self.paused_until.is_some() {
+        if self.pace.paused_until.is_some() {
             self.end_no_wait_requests();
             return Want::Nothing;
         }
-        if self.bucket.as_mut().is_some_and(|bucket| !bucket.allows(now)) {
+        if self.pace.bucket.as_mut().is_some_and(|bucket| !bucket.allows(now)) {
             return Want::Nothing;
         }
-        while let Some(&seq) = self.queue.front() {
+        while let Some(&seq) = self.redelivery.queue.front() {
             let Some(place) = self.ledger.find(seq).filter(|place| self.ledger.get(*place).is_queued()) else {
-                self.queue.pop_front();
+                self.redelivery.queue.pop_front();
                 continue;
             };
             let Some(to) = self.taker_again(place) else { break };
@@ -133,24 +165,24 @@ impl Consumer {
                 self.give_up(place);
                 continue;
             }
-            return if self.may_number() { Want::Again { seq, to } } else { Want::Nothing };
+            return if self.numbers.may_take(&mut self.changes) { Want::Again { seq, to } } else { Want::Nothing };
         }
         if self.num_pending == 0 {
-            self.pacing = None;
+            self.pace.pacing = None;
             // As in nats-server, a full consumer keeps its requests until an acknowledgement comes.
             if self.ledger.queued() == 0 && !self.is_full() {
                 self.end_no_wait_requests();
             }
             return Want::Nothing;
         }
-        if self.is_full() || self.pacing.as_mut().is_some_and(|pacing| !pacing.allows(now)) {
+        if self.is_full() || self.pace.pacing.as_mut().is_some_and(|pacing| !pacing.allows(now)) {
             return Want::Nothing;
         }
         if let Some(requests) = &mut self.requests {
             requests.pass_over(self.config.pins, self.num_pending, self.ledger.len() as u64, &mut self.events);
         }
         let Some(to) = self.taker_new() else { return Want::Nothing };
-        if !self.may_number() {
+        if !self.numbers.may_take(&mut self.changes) {
             return Want::Nothing;
         }
         match self.each.first() {
@@ -169,11 +201,13 @@ impl Consumer {
             Some(&seq) => found.seq == seq,
             None => found.seq >= self.next_seq,
         };
-        if (queued.is_none() && (!is_new || self.num_pending == 0 || self.is_full())) || !self.may_number() {
+        if (queued.is_none() && (!is_new || self.num_pending == 0 || self.is_full()))
+            || !self.numbers.may_take(&mut self.changes)
+        {
             return Step::Again;
         }
         if queued.is_none()
-            && let Some(pacing) = &mut self.pacing
+            && let Some(pacing) = &mut self.pace.pacing
             && now < pacing.due(found.time)
         {
             return Step::Again;
@@ -194,13 +228,13 @@ impl Consumer {
                 NOBODY
             }
         };
-        if let Some(bucket) = &mut self.bucket {
+        if let Some(bucket) = &mut self.pace.bucket {
             bucket.take(found.bytes);
         }
         self.delivered_at = Some(now);
-        if self.last_at_opening.take().is_some_and(|last| found.seq > last) {
+        if self.numbers.last_at_opening.take().is_some_and(|last| found.seq > last) {
             // It was idle. At a jump its client would make a new one, and perhaps read the whole stream again.
-            self.next_consumer_seq = self.delivered.consumer_seq + 1;
+            self.numbers.next = self.delivered.consumer_seq + 1;
         }
         let consumer_seq = self.take_number();
         self.changes.moved();
@@ -210,7 +244,7 @@ impl Consumer {
                 if self.each.pop_first().is_none() {
                     self.next_seq = found.seq + 1;
                 }
-                if let Some(pacing) = &mut self.pacing {
+                if let Some(pacing) = &mut self.pace.pacing {
                     pacing.sent(found.time, now);
                 }
                 self.deliver_new(now, found, owner)
@@ -222,8 +256,8 @@ impl Consumer {
     /// Right after a delivery to `to`: how many times in a row [`Consumer::next`] would want a new message for it, unless
     /// its bytes run out. Zero where that has to be decided for each one.
     pub(crate) fn credit(&self, now: Tick, to: Target) -> u64 {
-        let is_timed = self.bucket.is_some() || self.pacing.is_some() || now >= self.ledger.earliest();
-        if is_timed || !self.queue.is_empty() || !self.each.is_empty() {
+        let is_timed = self.pace.bucket.is_some() || self.pace.pacing.is_some() || now >= self.ledger.earliest();
+        if is_timed || !self.redelivery.queue.is_empty() || !self.each.is_empty() {
             return 0;
         }
         let of_recipient = match to {
@@ -239,7 +273,7 @@ impl Consumer {
     /// [credit](Consumer::credit) of `to`. `None` ends that.
     #[inline(always)]
     pub(crate) fn deliver_on_credit(&mut self, now: Tick, to: Target, found: &FoundMessage) -> Option<Delivery> {
-        if !self.may_number() {
+        if !self.numbers.may_take(&mut self.changes) {
             return None;
         }
         let owner = match to {
@@ -255,14 +289,14 @@ impl Consumer {
     #[inline(always)]
     fn charge_request(&mut self, id: RequestId, found: &FoundMessage, deliveries: u32, left: u64) -> bool {
         let Some(requests) = &mut self.requests else { return false };
-        let numbers = [deliveries.into(), found.seq, self.next_consumer_seq, found.time.unsigned_abs(), left];
+        let numbers = [deliveries.into(), found.seq, self.numbers.next, found.time.unsigned_abs(), left];
         requests.take(id, self.config.pins, found.bytes.into(), || bytes_of(numbers), &mut self.events)
     }
 
     #[inline]
     fn take_number(&mut self) -> u64 {
-        self.delivered.consumer_seq = self.next_consumer_seq;
-        self.next_consumer_seq += 1;
+        self.delivered.consumer_seq = self.numbers.next;
+        self.numbers.next += 1;
         self.delivered.consumer_seq
     }
 
@@ -293,9 +327,9 @@ impl Consumer {
         let deadline = now + self.wait_ns(owner, deliveries);
         self.ledger.wait(place, deadline);
         self.clear_delay(seq);
-        self.repeated += u64::from(deliveries == 2);
-        if self.queue.front() == Some(&seq) {
-            self.queue.pop_front();
+        self.redelivery.repeated += u64::from(deliveries == 2);
+        if self.redelivery.queue.front() == Some(&seq) {
+            self.redelivery.queue.pop_front();
         }
         if before != owner {
             self.give_back(before);
@@ -348,20 +382,6 @@ impl Consumer {
         self.members.ack_wait_ns(owner).unwrap_or_else(|| self.config.wait_ns(deliveries))
     }
 
-    /// Whether the next delivery has a number. Asks for more in time.
-    #[inline]
-    fn may_number(&mut self) -> bool {
-        if self.commits_deliveries {
-            // Only its creation and a reset reserve any, and their answers come first.
-            return self.changes.recording && self.reserved_durable >= self.reserved;
-        }
-        if self.next_consumer_seq + RESERVED_BLOCK / 2 > self.reserved && self.changes.recording {
-            self.reserved = self.next_consumer_seq + RESERVED_BLOCK;
-            self.changes.reserve();
-        }
-        self.next_consumer_seq <= self.reserved_durable
-    }
-
     fn taker_new(&self) -> Option<Target> {
         if self.members.is_empty() {
             return self.taker_request();
@@ -387,7 +407,7 @@ impl Consumer {
     pub(super) fn give_up(&mut self, place: usize) {
         let entry = self.ledger.remove(place);
         self.account_removed(&entry);
-        self.exhausted.insert(entry.seq);
+        self.redelivery.exhausted.insert(entry.seq);
         self.changes.exhausted(entry.seq);
         let PendingAck { seq, consumer_seq, deliveries, .. } = entry;
         self.events.push(Event::MaxDeliveries { seq, consumer_seq, deliveries });

@@ -104,7 +104,7 @@ impl Consumer {
         }
         let due = (!heirs.is_empty()).then(|| now + self.config.handover_delay_ns);
         let handed_over = self.distribute(&heirs, |owner| owner == id.index, due);
-        self.idle_since = Some(now);
+        self.inactivity.idle_since = Some(now);
         Some(match (heirs.is_empty(), self.config.ends_with_last_member) {
             (false, _) => Left::Others(handed_over),
             (true, true) => Left::Ended,
@@ -213,12 +213,12 @@ impl Consumer {
     pub fn update(&mut self, now: &Clock, config: Config) -> Result<(), Invalid> {
         self.config.validate_change(&config)?;
         if self.config.rate != config.rate {
-            self.bucket = config.rate.map(|rate| Box::new(Bucket::new(rate, now.tick())));
+            self.pace.bucket = config.rate.map(|rate| Box::new(Bucket::new(rate, now.tick())));
         }
         if self.config.filters != config.filters {
             self.filtered_from = self.next_seq;
         }
-        self.paused_until = config.pause_until.map(|until| now.appointment(until));
+        self.pace.paused_until = config.pause_until.map(|until| now.appointment(until));
         self.note_activity(now.tick());
         self.apply_waits(&config);
         self.config = config.shared();

@@ -41,9 +41,9 @@ impl Consumer {
             seq: entry.seq,
             consumer_seq: entry.consumer_seq,
             deliveries: entry.deliveries,
-            due: self.delays.get(&entry.seq).map(|delay| delay.since.saturating_add(delay.duration_ns)),
+            due: self.redelivery.delays.get(&entry.seq).map(|delay| delay.since.saturating_add(delay.duration_ns)),
         });
-        let exhausted = self.exhausted.iter().collect();
+        let exhausted = self.redelivery.exhausted.iter().collect();
         Progress { delivered: self.delivered, ack_floor: self.floor, pending: pending.collect(), exhausted }
     }
 
@@ -63,23 +63,25 @@ impl Consumer {
         (consumer.delivered, consumer.floor) = (delivered, floor);
         // Nothing tells which filters it had before.
         consumer.filtered_from = consumer.next_seq;
-        consumer.next_consumer_seq = delivered.consumer_seq + 1;
-        consumer.reserved = consumer.reserved.max(delivered.consumer_seq + RESERVED_BLOCK);
+        consumer.numbers.next = delivered.consumer_seq + 1;
+        consumer.numbers.reserved = consumer.numbers.reserved.max(delivered.consumer_seq + RESERVED_BLOCK);
         for held in &progress.pending {
             let is_next = held.seq > consumer.ledger.last_seq().unwrap_or(floor.stream_seq);
             if is_next && held.seq <= delivered.stream_seq && consumer.config.ack != AckPolicy::None {
                 let consumer_seq = held.consumer_seq.min(delivered.consumer_seq).max(1);
                 // As the delay of a NAK, a deadline is recorded and outlasts a restart.
                 let left = held.due.map(|due| due.saturating_sub(now.time()).max(1));
-                consumer.delays.extend(left.map(|duration_ns| (held.seq, Delay { since: now.time(), duration_ns })));
+                let delay = left.map(|duration_ns| (held.seq, Delay { since: now.time(), duration_ns }));
+                consumer.redelivery.delays.extend(delay);
                 let due = now.tick() + left.unwrap_or_else(|| consumer.config.wait_ns(held.deliveries));
                 let entry = PendingAck::new(held.seq, consumer_seq, due, held.deliveries, NOBODY);
                 consumer.ledger.push(entry);
-                consumer.repeated += u64::from(held.deliveries > 1);
+                consumer.redelivery.repeated += u64::from(held.deliveries > 1);
             }
         }
         if consumer.config.ack != AckPolicy::None {
-            consumer.exhausted.extend(progress.exhausted.iter().filter(|seq| (1..=delivered.stream_seq).contains(seq)));
+            let exhausted = progress.exhausted.iter().filter(|seq| (1..=delivered.stream_seq).contains(seq));
+            consumer.redelivery.exhausted.extend(exhausted);
         }
         Ok(consumer)
     }

@@ -1,10 +1,12 @@
 //! Time: what is to come again, and what is over.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
 use roaring::RoaringTreemap;
 
 use super::config::{Config, RedeliveryOrder};
+use super::ledger::Ledger;
 use super::state::Consumer;
 use crate::base::clock::{Clock, Tick, Time};
 
@@ -26,17 +28,54 @@ impl Delay {
     }
 }
 
+/// What a consumer knows beside its ledger of messages that were not acknowledged in time.
+#[derive(Debug, Default)]
+pub(super) struct Redeliveries {
+    /// What comes again, in order. Contains numbers that are not queued any longer; they are passed over.
+    pub(super) queue: VecDeque<u64>,
+    /// Messages in the ledger that a NAK has put off since their last delivery.
+    pub(super) delays: BTreeMap<u64, Delay>,
+    /// Messages that were given up.
+    pub(super) exhausted: RoaringTreemap,
+    /// Messages in the ledger that were delivered more than once.
+    pub(super) repeated: u64,
+    /// Until then, a message is given up only for somebody who would take it.
+    pub(super) gives_up_from: Option<Tick>,
+}
+
+impl Redeliveries {
+    /// Puts a message that was just marked as queued behind the others.
+    pub(super) fn enqueue(&mut self, seq: u64, ledger: &Ledger) {
+        self.queue.push_back(seq);
+        if self.queue.len() > 2 * ledger.queued() + 64 {
+            self.tidy_queue(ledger);
+        }
+    }
+
+    /// Drops numbers that are not queued any longer, and second ones of those that are: half of all at least.
+    fn tidy_queue(&mut self, ledger: &Ledger) {
+        let mut seen = RoaringTreemap::new();
+        let is_queued = |seq| ledger.find(seq).is_some_and(|place| ledger.get(place).is_queued());
+        self.queue.retain(|seq| is_queued(*seq) && seen.insert(*seq));
+    }
+
+    /// What the messages that are to come again take on the heap.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.queue.capacity() * size_of::<u64>() + self.delays.len() * 2 * size_of::<(u64, Delay)>()
+    }
+}
+
 impl Consumer {
     /// A message begins another wait: its delay, if it has one, no longer applies.
     pub(super) fn clear_delay(&mut self, seq: u64) {
-        if self.delays.remove(&seq).is_some() || self.records_waits() {
+        if self.redelivery.delays.remove(&seq).is_some() || self.records_waits() {
             self.changes.delay_changed(seq);
         }
     }
 
     /// Moves running deadlines to where the waits of `new` put them. Delays and members' own waits stay.
     pub(super) fn apply_waits(&mut self, new: &Config) {
-        let Self { config: old, ledger, delays, members, .. } = self;
+        let Self { config: old, ledger, redelivery: Redeliveries { delays, .. }, members, .. } = self;
         if old.ack_wait_ns == new.ack_wait_ns && old.backoff_ns == new.backoff_ns {
             return;
         }
@@ -50,37 +89,38 @@ impl Consumer {
 
     /// It has been opened.
     pub(super) fn delay_giving_up(&mut self, now: Tick) {
-        self.gives_up_from = self.config.max_deliver.and(self.ledger.first()).map(|_| now + GIVE_UP_DELAY_NS);
+        self.redelivery.gives_up_from =
+            self.config.max_deliver.and(self.ledger.first()).map(|_| now + GIVE_UP_DELAY_NS);
     }
 
     /// A message that is due comes again, or is given up.
     fn requeue(&mut self, seq: u64) {
         let Some(place) = self.ledger.find(seq).filter(|place| self.ledger.get(*place).is_queued()) else { return };
-        if self.gives_up_from.is_none() && self.config.used_up(self.ledger.get(place).deliveries) {
+        if self.redelivery.gives_up_from.is_none() && self.config.used_up(self.ledger.get(place).deliveries) {
             self.give_up(place)
         } else {
-            self.enqueue(seq)
+            self.redelivery.enqueue(seq, &self.ledger)
         }
     }
 
     /// Carries out what is due. [`Consumer::next`] does so, too.
     pub(crate) fn expire(&mut self, now: Tick) {
-        if self.gives_up_from.take_if(|from| *from <= now).is_some() {
-            mem::take(&mut self.queue).into_iter().for_each(|seq| self.requeue(seq));
+        if self.redelivery.gives_up_from.take_if(|from| *from <= now).is_some() {
+            mem::take(&mut self.redelivery.queue).into_iter().for_each(|seq| self.requeue(seq));
         }
         if now >= self.ledger.earliest() {
             let mut due = Vec::new();
             self.ledger.queue_due(now + self.config.timer_slack_ns, &mut due);
-            self.allow_work_until(due.iter().map(|(deadline, _)| *deadline).max());
+            self.inactivity.allow_work_until(due.iter().map(|(deadline, _)| *deadline).max());
             match self.config.redelivery_order {
                 RedeliveryOrder::Sequence => {} // As the ledger is.
                 RedeliveryOrder::Deadline => due.sort_unstable(),
             }
             due.into_iter().for_each(|(_, seq)| self.requeue(seq));
         }
-        self.paused_until = self.paused_until.filter(|until| now < *until);
+        self.pace.paused_until = self.pace.paused_until.filter(|until| now < *until);
         if !self.is_idle() {
-            self.idle_since = Some(now);
+            self.inactivity.idle_since = Some(now);
             if let Some(requests) = &mut self.requests {
                 requests.expire(now, &mut self.events);
             }
@@ -93,50 +133,34 @@ impl Consumer {
     pub(crate) fn take_back(&mut self, seq: u64) {
         let Some(place) = self.ledger.find(seq) else { return };
         let entry = self.ledger.get_mut(place);
-        self.repeated -= u64::from(entry.deliveries == 2);
+        self.redelivery.repeated -= u64::from(entry.deliveries == 2);
         entry.deliveries = entry.deliveries.saturating_sub(1);
         self.changes.again(seq, entry.deliveries);
         self.clear_delay(seq);
         if self.ledger.queue(place) {
-            self.enqueue(seq);
+            self.redelivery.enqueue(seq, &self.ledger);
         }
     }
 
     /// All unacknowledged messages come again, in order of their sequence numbers, before anything else.
     pub(crate) fn redeliver_all(&mut self) {
-        self.queue.clear();
-        self.ledger.queue_all(|seq| self.queue.push_back(seq));
+        self.redelivery.queue.clear();
+        self.ledger.queue_all(|seq| self.redelivery.queue.push_back(seq));
     }
 
     /// It has been opened, and acknowledgements are cumulative. A crash may have kept recorded deliveries from arriving, so
     /// they come again before any whose acknowledgement would cover them. Returns whether there has been a crash.
     pub(crate) fn redeliver_after_crash(&mut self) -> bool {
         // A clean stop gives back the numbers that are reserved.
-        if self.next_consumer_seq == self.delivered.consumer_seq + 1 {
+        if self.numbers.next == self.delivered.consumer_seq + 1 {
             return false;
         }
         for (seq, deliveries, _) in Vec::from_iter(self.ack_pending()) {
-            let stays = self.delays.contains_key(&seq) || self.config.used_up(deliveries);
+            let stays = self.redelivery.delays.contains_key(&seq) || self.config.used_up(deliveries);
             if !stays && self.ledger.find(seq).is_some_and(|place| self.ledger.queue(place)) {
-                self.enqueue(seq);
+                self.redelivery.enqueue(seq, &self.ledger);
             }
         }
         true
-    }
-
-    /// Puts a message that was just marked as queued behind the others.
-    pub(super) fn enqueue(&mut self, seq: u64) {
-        self.queue.push_back(seq);
-        if self.queue.len() > 2 * self.ledger.queued() + 64 {
-            self.tidy_queue();
-        }
-    }
-
-    /// Drops numbers that are not queued any longer, and second ones of those that are: half of all at least.
-    fn tidy_queue(&mut self) {
-        let mut seen = RoaringTreemap::new();
-        let ledger = &self.ledger;
-        let is_queued = |seq| ledger.find(seq).is_some_and(|place| ledger.get(place).is_queued());
-        self.queue.retain(|seq| is_queued(*seq) && seen.insert(*seq));
     }
 }

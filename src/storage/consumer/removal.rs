@@ -11,7 +11,7 @@ impl Consumer {
     /// How many of those from [`Consumer::next_seq`] on match is told with [`Consumer::unstored`].
     pub(crate) fn removed(&mut self, first: u64, last: u64) {
         self.forget_each(first, last);
-        if self.exhausted.remove_range(first..=last) > 0 {
+        if self.redelivery.exhausted.remove_range(first..=last) > 0 {
             self.changes.acknowledged_range(first, last.min(self.delivered.stream_seq));
         }
         if self.ledger.is_empty() {
@@ -47,8 +47,8 @@ impl Consumer {
         }
         self.next_seq = self.next_seq.max(first);
         self.delivered.stream_seq = self.delivered.stream_seq.max(last);
-        if !self.exhausted.is_empty() {
-            self.exhausted.remove_range(..=last);
+        if !self.redelivery.exhausted.is_empty() {
+            self.redelivery.exhausted.remove_range(..=last);
         }
         if self.floor.stream_seq >= last && self.ledger.first().is_none_or(|entry| entry.seq > last) {
             return;
@@ -74,7 +74,7 @@ impl Consumer {
     /// sequence or a reset. In a damaged log a reset cannot be told from a lost end, and no message may be skipped.
     pub(crate) fn fit_to_stream(&mut self, last: u64, is_damaged: bool) {
         let is_watcher = self.config.ack == AckPolicy::None && self.config.inactive_threshold_ns.is_some();
-        self.last_at_opening = (is_watcher && !self.config.copies && !is_damaged).then_some(last);
+        self.numbers.last_at_opening = (is_watcher && !self.config.copies && !is_damaged).then_some(last);
         let is_unmoved = self.delivered == Pair { consumer_seq: 0, stream_seq: self.next_seq - 1 };
         match self.config.start {
             Start::All | Start::Sequence(_) | Start::Time(_) if is_unmoved && !is_damaged => {}
@@ -92,7 +92,7 @@ impl Consumer {
         self.changes.cut(last);
         self.forget_each(last + 1, u64::MAX);
         self.next_seq = last + 1;
-        self.exhausted.remove_range(last + 1..);
+        self.redelivery.exhausted.remove_range(last + 1..);
         self.remove_pending(last + 1, u64::MAX, Self::account_removed);
         self.ledger.pack();
         self.delivered.stream_seq = self.delivered.stream_seq.min(last);
@@ -110,19 +110,19 @@ impl Consumer {
             }
         }
         self.ledger.clear();
-        self.queue.clear();
-        self.delays.clear();
+        self.redelivery.queue.clear();
+        self.redelivery.delays.clear();
         self.each = Default::default();
-        self.exhausted.clear();
-        self.repeated = 0;
+        self.redelivery.exhausted.clear();
+        self.redelivery.repeated = 0;
         (self.next_seq, self.filtered_from) = (seq, 0);
-        self.next_consumer_seq = 1;
+        self.numbers.next = 1;
         self.delivered = Pair { consumer_seq: 0, stream_seq: seq - 1 };
         self.floor = self.delivered;
         (self.delivered_at, self.acknowledged_at) = (None, None);
         self.changes.reset(seq);
         if self.changes.recording {
-            (self.reserved, self.reserved_durable) = (RESERVED_BLOCK, 0);
+            (self.numbers.reserved, self.numbers.reserved_durable) = (RESERVED_BLOCK, 0);
             self.changes.reserve();
         }
     }

@@ -1,20 +1,21 @@
 //! The state of a consumer, its creation and what can be read of it.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
-use super::config::{AckPolicy, Config, Invalid, Pace};
+use super::config::{AckPolicy, Config, Invalid};
+use super::delivery::DeliveryNumbers;
 use super::event::Event;
+use super::inactivity::Inactivity;
 use super::ledger::{Ledger, NEVER};
 use super::recipients::members::Members;
-use super::recipients::pace::{Bucket, Replay};
+use super::recipients::pace::DeliveryPace;
 use super::recipients::requests::Requests;
 use super::records::changes::Changes;
 use super::records::persist::{Mark, RESERVED_BLOCK};
 use super::records::waits::Dating;
-use super::redelivery::Delay;
+use super::redelivery::Redeliveries;
 use super::singles::Singles;
 use crate::base::clock::{Clock, Tick};
 
@@ -87,46 +88,20 @@ pub struct Consumer {
     pub(super) each: Singles,
     pub(super) delivered: Pair,
     pub(super) floor: Pair,
-    /// The number of the next delivery.
-    pub(super) next_consumer_seq: u64,
-    /// Numbers up to this one are reserved, or will be with the next delta.
-    pub(super) reserved: u64,
-    /// Numbers up to this one may be used.
-    pub(super) reserved_durable: u64,
-    /// Of a watcher, from its opening to its next delivery: no later message can have got a number without a record.
-    pub(super) last_at_opening: Option<u64>,
-    /// Until then, a message is given up only for somebody who would take it.
-    pub(super) gives_up_from: Option<Tick>,
+    pub(super) numbers: DeliveryNumbers,
     pub(super) num_pending: u64,
     pub(super) ledger: Ledger,
-    /// What comes again, in order. Contains numbers that are not queued any longer; they are passed over.
-    pub(super) queue: VecDeque<u64>,
-    /// Messages in the ledger that a NAK has put off since their last delivery.
-    pub(super) delays: BTreeMap<u64, Delay>,
-    /// Messages that were given up.
-    pub(super) exhausted: RoaringTreemap,
-    /// Messages in the ledger that were delivered more than once.
-    pub(super) repeated: u64,
+    pub(super) redelivery: Redeliveries,
     pub(super) members: Members,
     /// `None` as long as there has never been one.
     pub(super) requests: Option<Box<Requests>>,
-    pub(super) bucket: Option<Box<Bucket>>,
-    /// Present while old messages come at their original pace.
-    pub(super) pacing: Option<Box<Replay>>,
-    /// Nothing is delivered before.
-    pub(super) paused_until: Option<Tick>,
+    pub(super) pace: DeliveryPace,
     pub(super) events: Vec<Event>,
     pub(super) changes: Changes,
     pub(super) dating: Dating,
     pub(super) delivered_at: Option<Tick>,
     pub(super) acknowledged_at: Option<Tick>,
-    /// The inactive threshold counts from here. In the future while a client may still be working on a message.
-    pub(super) idle_since: Option<Tick>,
-    pub(super) inactive_told: bool,
-    /// See [`Consumer::mark_as_push`].
-    pub(super) is_push: bool,
-    /// See [`Consumer::commit_deliveries`].
-    pub(super) commits_deliveries: bool,
+    pub(super) inactivity: Inactivity,
 }
 
 impl Consumer {
@@ -145,26 +120,24 @@ impl Consumer {
         consumer.floor = consumer.delivered;
         consumer.next_seq = origin.from.max(1);
         consumer.each = origin.each.into();
-        consumer.reserved = RESERVED_BLOCK;
+        consumer.numbers.reserved = RESERVED_BLOCK;
         consumer.start(now);
         Ok(consumer)
     }
 
     pub(super) fn blank(config: Arc<Config>) -> Self {
-        Self { config, next_seq: 1, next_consumer_seq: 1, ..Self::default() }
+        Self { config, next_seq: 1, numbers: DeliveryNumbers { next: 1, ..Default::default() }, ..Self::default() }
     }
 
     /// What begins with a consumer's life in memory.
     pub(super) fn start(&mut self, now: &Clock) {
         if self.config.memory {
-            (self.reserved, self.reserved_durable) = (u64::MAX, u64::MAX);
+            (self.numbers.reserved, self.numbers.reserved_durable) = (u64::MAX, u64::MAX);
         }
         self.date_waits_by(Some(now));
         self.changes.recording = !self.config.memory;
-        self.bucket = self.config.rate.map(|rate| Box::new(Bucket::new(rate, now.tick())));
-        self.pacing = (self.config.pace == Pace::Original).then(Box::default);
-        self.idle_since = Some(now.tick());
-        self.paused_until = self.config.pause_until.map(|until| now.appointment(until));
+        self.pace = DeliveryPace::new(&self.config, now);
+        self.inactivity.idle_since = Some(now.tick());
     }
 
     /// Its configuration.
@@ -176,7 +149,8 @@ impl Consumer {
     /// Its state in numbers.
     #[must_use]
     pub(crate) fn info(&self) -> Info {
-        let num_redelivered = if self.config.used_up(1) { 0 } else { self.repeated + self.exhausted.len() };
+        let num_redelivered =
+            if self.config.used_up(1) { 0 } else { self.redelivery.repeated + self.redelivery.exhausted.len() };
         Info {
             delivered: self.delivered,
             delivered_at: self.delivered_at,
@@ -214,20 +188,20 @@ impl Consumer {
         seq < self.next_seq
             && !self.each.contains(seq)
             && self.ledger.find(seq).is_none()
-            && !self.exhausted.contains(seq)
+            && !self.redelivery.exhausted.contains(seq)
     }
 
     /// Whether anything may have been delivered since the creation or the last reset, also without a record of it.
     #[must_use]
     pub(crate) fn may_have_delivered(&self) -> bool {
-        self.next_consumer_seq > 1
+        self.numbers.next > 1
     }
 
     /// The lowest message that was delivered or passed over and is not [done with](Consumer::is_done_with).
     #[must_use]
     pub(crate) fn lowest_held(&self) -> Option<u64> {
         let unacknowledged = self.ledger.first().map(|entry| entry.seq);
-        [unacknowledged, self.exhausted.min(), self.each.first().copied()].into_iter().flatten().min()
+        [unacknowledged, self.redelivery.exhausted.min(), self.each.first().copied()].into_iter().flatten().min()
     }
 
     /// [`Consumer::lowest_held`], if earlier filters have chosen that message.
@@ -238,7 +212,7 @@ impl Consumer {
 
     /// All messages that were delivered or passed over and are not [done with](Consumer::is_done_with).
     pub(crate) fn held(&self) -> impl Iterator<Item = u64> {
-        self.ledger.iter().map(|entry| entry.seq).chain(&self.exhausted).chain(self.each.iter())
+        self.ledger.iter().map(|entry| entry.seq).chain(&self.redelivery.exhausted).chain(self.each.iter())
     }
 
     /// Whether there is somebody to deliver to, and the next message may change whether something is delivered.
@@ -261,11 +235,11 @@ impl Consumer {
     /// What a mark stands for is on disk: numbers reserved in it may be used. Returns whether deliveries have waited
     /// for it.
     pub(crate) fn flushed(&mut self, mark: Mark) -> bool {
-        let waited = self.next_consumer_seq > self.reserved_durable;
+        let waited = self.numbers.next > self.numbers.reserved_durable;
         if mark.epoch == self.changes.epoch {
-            self.reserved_durable = self.reserved_durable.max(mark.reserved);
+            self.numbers.reserved_durable = self.numbers.reserved_durable.max(mark.reserved);
         }
-        waited && self.next_consumer_seq <= self.reserved_durable
+        waited && self.numbers.next <= self.numbers.reserved_durable
     }
 
     /// `count` more matching messages can be read, all behind those that could be before.
@@ -285,9 +259,7 @@ impl Consumer {
 
     /// What its unacknowledged messages take on the heap.
     pub(crate) fn ledger_bytes(&self) -> usize {
-        self.ledger.heap_bytes()
-            + self.queue.capacity() * size_of::<u64>()
-            + self.delays.len() * 2 * size_of::<(u64, Delay)>()
+        self.ledger.heap_bytes() + self.redelivery.waiting_bytes()
     }
 
     /// Bytes on the heap, roughly; the consumer itself not counted.
@@ -301,7 +273,7 @@ impl Consumer {
             + self.each.heap_bytes()
             + self.config.backoff_ns.capacity() * size_of::<u64>()
             + self.events.capacity() * size_of::<Event>()
-            + self.exhausted.serialized_size()
+            + self.redelivery.exhausted.serialized_size()
             + self.config.filters.capacity() * size_of::<String>()
             + text
     }
@@ -313,15 +285,15 @@ impl Consumer {
         if !self.is_idle() {
             let mut work = self.ledger.earliest();
             let new_waits = self.num_pending > 0 && !self.is_full();
-            if new_waits && let Some(due) = self.pacing.as_ref().and_then(|pacing| pacing.ready_at()) {
+            if new_waits && let Some(due) = self.pace.pacing.as_ref().and_then(|pacing| pacing.ready_at()) {
                 work = work.min(due);
             }
             if new_waits || self.ledger.queued() > 0 {
-                let refilled = self.bucket.as_ref().and_then(|bucket| bucket.ready_at());
-                work = work.min(refilled.unwrap_or(NEVER)).min(self.paused_until.unwrap_or(NEVER));
+                let refilled = self.pace.bucket.as_ref().and_then(|bucket| bucket.ready_at());
+                work = work.min(refilled.unwrap_or(NEVER)).min(self.pace.paused_until.unwrap_or(NEVER));
             }
             if work != NEVER {
-                work = work.max(self.paused_until.unwrap_or(Tick::MIN));
+                work = work.max(self.pace.paused_until.unwrap_or(Tick::MIN));
             }
             deadline = deadline.min(work);
         }
@@ -333,7 +305,7 @@ impl Consumer {
         let expires = self.requests.as_ref().map_or(NEVER, |requests| requests.earliest());
         // A message is given up in time also when all workers are dead.
         let limited = self.config.max_deliver.and(self.ledger.first());
-        let given_up = limited.map_or(NEVER, |_| self.gives_up_from.unwrap_or(self.ledger.earliest()));
+        let given_up = limited.map_or(NEVER, |_| self.redelivery.gives_up_from.unwrap_or(self.ledger.earliest()));
         Some(expires.min(given_up).min(self.inactive_at())).filter(|deadline| *deadline != NEVER)
     }
 
@@ -348,7 +320,8 @@ impl Consumer {
         );
         let (held, pending) = (self.members.held(), self.ledger.len() as u64);
         debug_assert!(held <= pending, "members hold {held} messages, and {pending} wait for acknowledgement");
-        debug_assert!(self.repeated <= pending, "{} of {pending} messages were redelivered", self.repeated);
+        let repeated = self.redelivery.repeated;
+        debug_assert!(repeated <= pending, "{repeated} of {pending} messages were redelivered");
     }
 
     /// Whether there is nobody to deliver to.

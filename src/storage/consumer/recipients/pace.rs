@@ -1,10 +1,30 @@
 //! How fast: bytes per second, and old messages with the pauses between them as when they were stored.
 
-use crate::base::clock::{Tick, Time};
-use crate::storage::consumer::config::Rate;
+use crate::base::clock::{Clock, Tick, Time};
+use crate::storage::consumer::config::{Config, Pace, Rate};
 use crate::storage::consumer::ledger::NEVER;
 
 const SECOND_NS: i128 = 1_000_000_000;
+
+/// What keeps a message back although somebody would take it.
+#[derive(Debug, Default)]
+pub(crate) struct DeliveryPace {
+    pub(crate) bucket: Option<Box<Bucket>>,
+    /// Present while old messages come at their original pace.
+    pub(crate) pacing: Option<Box<Replay>>,
+    /// Nothing is delivered before.
+    pub(crate) paused_until: Option<Tick>,
+}
+
+impl DeliveryPace {
+    pub(crate) fn new(config: &Config, now: &Clock) -> Self {
+        Self {
+            bucket: config.rate.map(|rate| Box::new(Bucket::new(rate, now.tick()))),
+            pacing: (config.pace == Pace::Original).then(Box::default),
+            paused_until: config.pause_until.map(|until| now.appointment(until)),
+        }
+    }
+}
 
 /// A bucket of bytes that may be sent. A message may overdraw it, the next one waits until there is something again.
 #[derive(Debug)]

@@ -182,8 +182,8 @@ impl Consumer {
     /// the consumer, and no number is used again.
     pub(crate) fn begin_recording(&mut self, out: &mut Vec<u8>) {
         self.config = Config { memory: false, ..Config::clone(&self.config) }.shared();
-        self.reserved = self.next_consumer_seq + RESERVED_BLOCK;
-        (self.reserved_durable, self.changes.recording) = (self.reserved, true);
+        self.numbers.reserved = self.numbers.next + RESERVED_BLOCK;
+        (self.numbers.reserved_durable, self.changes.recording) = (self.numbers.reserved, true);
         self.first_record(out);
     }
 
@@ -235,7 +235,7 @@ impl Consumer {
         let keeps = self.config.counts == Counts::Kept;
         let repeated = self.ledger.iter().filter(|entry| keeps && entry.deliveries != 1);
         put_pairs(repeated.map(|entry| (entry.seq, u64::from(entry.deliveries))), out);
-        put_list(self.exhausted.iter(), self.exhausted.len() as usize, out);
+        put_list(self.redelivery.exhausted.iter(), self.redelivery.exhausted.len() as usize, out);
         if of_group != 0 {
             self.put_members(out);
             let mut owned = Vec::new();
@@ -255,19 +255,19 @@ impl Consumer {
 
     /// Whether the record of [`Consumer::stop`] would say anything new.
     pub(crate) fn has_last_record(&self) -> bool {
-        self.changes.parts() != 0 || !self.commits_deliveries && self.reserved >= self.next_consumer_seq
+        self.changes.parts() != 0 || !self.numbers.commits_deliveries && self.numbers.reserved >= self.numbers.next
     }
 
     /// Adds the last record of a clean stop to `out`: numbers that were reserved and not used are free again. Nothing
     /// is delivered any more.
     pub(crate) fn stop(&mut self, out: &mut Vec<u8>) {
-        self.reserved = self.next_consumer_seq - 1;
+        self.numbers.reserved = self.numbers.next - 1;
         self.changes.reserve();
         self.take_delta_with(&self.ended_waits(), out);
         self.changes.recording = false;
         // Records that are still on their way reserve nothing any more: what they reserved is free again on disk.
         self.changes.epoch += 1;
-        self.reserved_durable = 0;
+        self.numbers.reserved_durable = 0;
     }
 
     /// As [`Consumer::stop`], before a snapshot from which it goes on in a replica. It is recorded there.
@@ -334,7 +334,7 @@ impl Consumer {
             self.floor = get_pair(&mut reader)?;
         }
         if parts & RESERVED != 0 {
-            self.reserved = number(&mut reader)?;
+            self.numbers.reserved = number(&mut reader)?;
         }
         // All lists are read before the first is applied: which deliveries are entered depends on the later lists.
         let runs = if parts & ENTRIES != 0 { get_runs(&mut reader)? } else { Vec::new() };
@@ -354,9 +354,9 @@ impl Consumer {
                 // An earlier version does not tell when the new wait has begun.
                 self.ledger.wait(place, NEVER);
                 let entry = self.ledger.get_mut(place);
-                self.repeated -= u64::from(entry.deliveries > 1);
+                self.redelivery.repeated -= u64::from(entry.deliveries > 1);
                 entry.deliveries = u32::try_from(count).unwrap_or(u32::MAX);
-                self.repeated += u64::from(entry.deliveries > 1);
+                self.redelivery.repeated += u64::from(entry.deliveries > 1);
             }
         }
         // Before the acknowledgements: a message that was given up may be acknowledged after all, in the same record.
@@ -365,11 +365,11 @@ impl Consumer {
                 let entry = self.ledger.remove(place);
                 self.account_removed(&entry);
             }
-            self.exhausted.insert(seq);
+            self.redelivery.exhausted.insert(seq);
         }
         for &(first, last) in &acknowledged {
             self.remove_pending(first, last, Self::account_removed);
-            self.exhausted.remove_range(first..=last);
+            self.redelivery.exhausted.remove_range(first..=last);
         }
         delays.into_iter().for_each(|(seq, wait)| self.replay_wait(seq, wait));
         // A place in the group may have passed to another member. What its predecessor held is nobody's until the
@@ -403,13 +403,13 @@ impl Consumer {
     pub(crate) fn opened(&mut self, now: &Clock, mut stored: impl FnMut(u64) -> Option<Time>) {
         debug_assert_eq!(self.dating, Dating::Unopened, "a consumer is opened once");
         // Numbers up to `reserved` may have been used without a record: the next one lies behind them.
-        self.reserved = self.reserved.max(self.delivered.consumer_seq);
-        self.reserved_durable = self.reserved;
-        self.next_consumer_seq = self.reserved + 1;
+        self.numbers.reserved = self.numbers.reserved.max(self.delivered.consumer_seq);
+        self.numbers.reserved_durable = self.numbers.reserved;
+        self.numbers.next = self.numbers.reserved + 1;
         // Where records are lost to damage, the floor of a later one covers messages that seem to wait: they are
         // acknowledged.
         self.delivered = self.delivered.highest(self.floor);
-        self.ledger.remove_range(0, self.floor.stream_seq, |entry| _ = self.delays.remove(&entry.seq));
+        self.ledger.remove_range(0, self.floor.stream_seq, |entry| _ = self.redelivery.delays.remove(&entry.seq));
         let config = &self.config;
         let mut repeated = 0;
         self.ledger.rewrite(|entry| {
@@ -417,7 +417,7 @@ impl Consumer {
                 entry.deliveries = 1;
             }
             repeated += u64::from(entry.deliveries > 1);
-            if let Some(delay) = self.delays.get(&entry.seq) {
+            if let Some(delay) = self.redelivery.delays.get(&entry.seq) {
                 return Some(delay.deadline(now));
             }
             let from = match config.restart_deadline {
@@ -427,7 +427,7 @@ impl Consumer {
             // A calendar that has been set back says that it is still to come.
             Some(from.min(now.tick()) + config.wait_ns(entry.deliveries))
         });
-        self.repeated = repeated;
+        self.redelivery.repeated = repeated;
         self.delay_giving_up(now.tick());
         self.start(now);
     }
@@ -471,7 +471,7 @@ impl Consumer {
             put_pair(self.floor, out);
         }
         if parts & RESERVED != 0 {
-            put(out, self.reserved);
+            put(out, self.numbers.reserved);
         }
     }
 
@@ -480,7 +480,7 @@ impl Consumer {
     }
 
     fn mark(&self) -> Mark {
-        Mark { epoch: self.changes.epoch, reserved: self.reserved }
+        Mark { epoch: self.changes.epoch, reserved: self.numbers.reserved }
     }
 
     fn shrink(&mut self) {
@@ -489,7 +489,7 @@ impl Consumer {
             requests.shrink();
         }
         self.changes.shrink();
-        self.queue.shrink_to_fit();
+        self.redelivery.queue.shrink_to_fit();
         self.events.shrink_to_fit();
     }
 }

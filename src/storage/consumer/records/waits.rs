@@ -53,7 +53,8 @@ impl Consumer {
                 Some((entry.deadline - Tick::default()).saturating_sub(wait_ns).saturating_add(offset))
             }
         };
-        self.delays.get(&entry.seq).copied().or_else(|| beginning().map(|since| Delay { since, duration_ns: -1 }))
+        let delay = self.redelivery.delays.get(&entry.seq).copied();
+        delay.or_else(|| beginning().map(|since| Delay { since, duration_ns: -1 }))
     }
 
     /// The same of all from a sequence number on.
@@ -81,10 +82,10 @@ impl Consumer {
 
     pub(super) fn replay_wait(&mut self, seq: u64, wait: Delay) {
         if wait.duration_ns > 0 && self.ledger.find(seq).is_some() {
-            self.delays.insert(seq, wait);
+            self.redelivery.delays.insert(seq, wait);
             return;
         }
-        self.delays.remove(&seq);
+        self.redelivery.delays.remove(&seq);
         if wait.duration_ns < 0 {
             self.ledger.wait_range(seq, seq.saturating_add(wait.duration_ns.unsigned_abs() - 1), Tick::new(wait.since));
         } else {

@@ -145,7 +145,7 @@ fn naks_without_end_do_not_grow_the_queue() {
         rig.nak(1, 0);
         rig.nak(1, MS);
     }
-    assert!(rig.consumer.queue.len() < 200, "{}", rig.consumer.queue.len());
+    assert!(rig.consumer.redelivery.queue.len() < 200, "{}", rig.consumer.redelivery.queue.len());
 }
 
 #[test]

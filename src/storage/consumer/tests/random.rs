@@ -273,7 +273,7 @@ impl World {
             Op::Stop => {
                 self.record();
                 let mut bytes = Vec::new();
-                let next = self.rig.consumer.next_consumer_seq;
+                let next = self.rig.consumer.numbers.next;
                 self.rig.consumer.stop(&mut bytes);
                 self.model.in_flight.clear();
                 let has_delivered = self.last_number.is_some();
@@ -281,7 +281,7 @@ impl World {
                 self.records.push(Record { bytes, mark, model: self.model.clone() });
                 self.flushed = self.records.len();
                 self.crash(u16::MAX, true)?;
-                prop_assert_eq!(self.rig.consumer.next_consumer_seq, next, "a clean stop loses no number");
+                prop_assert_eq!(self.rig.consumer.numbers.next, next, "a clean stop loses no number");
                 prop_assert!(!has_delivered || !self.rig.consumer.redeliver_after_crash(), "nor is it a crash");
             }
             Op::Reset(which) => {
@@ -381,7 +381,8 @@ impl World {
             let state = |mut consumer: Consumer| {
                 consumer.removed_below(self.first);
                 let pending: Vec<_> = consumer.ack_pending().collect();
-                (consumer.info(), consumer.next_seq, pending, consumer.exhausted.clone(), consumer.config.clone())
+                let exhausted = consumer.redelivery.exhausted.clone();
+                (consumer.info(), consumer.next_seq, pending, exhausted, consumer.config.clone())
             };
             let other = read(&bytes, &self.records[before..]);
             prop_assert_eq!(state(other), state(consumer), "from a snapshot as from the beginning");
@@ -584,7 +585,7 @@ impl World {
         );
         let repeated = self.model.pending.values().filter(|held| held.deliveries > 1).count();
         prop_assert_eq!(info.num_redelivered, (repeated + self.model.exhausted.len()) as u64);
-        prop_assert!(self.rig.consumer.exhausted.iter().eq(self.model.exhausted.iter().copied()));
+        prop_assert!(self.rig.consumer.redelivery.exhausted.iter().eq(self.model.exhausted.iter().copied()));
         for member in &self.members {
             let counts = Some((self.model.owned(member.id) as u32, member.credit));
             prop_assert_eq!(self.rig.consumer.member(member.id), counts);
@@ -609,7 +610,7 @@ impl World {
         };
         let full = self.model.is_full() && self.model.config.ack != AckPolicy::None;
         if (due && takes_again) || (takes_new && !full && self.undelivered() > 0) {
-            let blocked = self.rig.consumer.next_consumer_seq > self.rig.consumer.reserved_durable;
+            let blocked = self.rig.consumer.numbers.next > self.rig.consumer.numbers.reserved_durable;
             prop_assert!(blocked, "something can be delivered: {due} {takes_again} {takes_new} {full}");
             let waits_for_flush = self.flushed < self.records.len();
             let asks = self.rig.consumer.changed() == Some(Urgency::Now);

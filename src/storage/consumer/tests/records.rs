@@ -68,12 +68,12 @@ fn after_a_crash_numbers_jump_forward_and_after_a_stop_they_go_on() {
         consumer
     };
     let crashed = open(&first, &[], rig.now);
-    assert_eq!((crashed.next_consumer_seq, crashed.info().delivered.consumer_seq), (RESERVED_BLOCK + 1, 0));
+    assert_eq!((crashed.numbers.next, crashed.info().delivered.consumer_seq), (RESERVED_BLOCK + 1, 0));
     let mut last = Vec::new();
     rig.consumer.stop(&mut last);
     assert_eq!(rig.seqs(), [0; 0], "stopped");
     let stopped = open(&first, &last, rig.now);
-    assert_eq!((stopped.next_consumer_seq, stopped.info().num_ack_pending), (3, 2));
+    assert_eq!((stopped.numbers.next, stopped.info().num_ack_pending), (3, 2));
 }
 
 /// The record of the stop gives back the numbers that were not used. An earlier record that is flushed later must not
