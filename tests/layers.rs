@@ -62,7 +62,6 @@ const WIDE_TYPES: &[&str] = &[
     "storage Draft 24",
     "storage Group 27",
     "storage Segments 23",
-    "storage Stream 29",
     "storage StreamSlot 21",
     "shard Account 24",
     "shard Conn 24",

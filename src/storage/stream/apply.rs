@@ -23,7 +23,7 @@ impl Stream {
                 let subject = self.subjects.find(subject).expect("a message that is accounted for has its subject");
                 self.remove_known(Known { seq, time: 0, subject, size, record }, cause, observer);
             }
-            Change::WriteOff { bytes } => (self.bytes, self.counts_lost_bytes) = (self.bytes - bytes, false),
+            Change::WriteOff { bytes } => (self.bytes, self.losses.counts_lost_bytes) = (self.bytes - bytes, false),
             Change::Configure(config) => {
                 self.config = config;
                 if !self.config.lists_subjects(self.grain) {
@@ -43,9 +43,8 @@ impl Stream {
 
     /// Lets go of what only removed messages have needed. Comes after the changes of a commit.
     pub(super) fn tidy(&mut self) {
-        let Self { expiry, first, deleted, .. } = self;
-        expiry.prune(|seq| seq >= *first && !deleted.contains(seq));
-        self.index.forget_below(self.needed_from());
+        self.lifetimes.expiry.prune(|seq| seq >= self.first && !self.deleted.contains(seq));
+        self.places.index.forget_below(self.needed_from());
         self.head.shrink();
     }
 
@@ -56,11 +55,11 @@ impl Stream {
         self.take_numbers(seq - 1);
         let covers_all = self.head.upto() == self.last;
         let subject = self.subjects.push(text, Kept { seq, size, record }, self.config.lists_subjects(self.grain));
-        if self.index.is_masked() {
-            self.bits.push_back(Subjects::mask_bit(text));
+        if self.places.index.is_masked() {
+            self.places.push_bit(Subjects::mask_bit(text));
         } else if self.subjects.len() > 1 && !self.config.is_memory() {
-            self.index.start_masks();
-            self.bits_from = seq + 1;
+            self.places.index.start_masks();
+            self.places.restart_bits(seq);
         }
         self.last = seq;
         if self.messages == 0 {
@@ -74,15 +73,14 @@ impl Stream {
             self.head.push(Known { seq, time, subject, size, record });
         }
         if is_unmarked {
-            self.unmarked.insert(seq);
+            self.lifetimes.unmarked.insert(seq);
         }
         match expires {
             None => {}
-            Some(NEVER) => drop(self.exempt.insert(seq)),
+            Some(NEVER) => drop(self.lifetimes.exempt.insert(seq)),
             Some(expires) => {
-                self.expiry.insert(seq, expires);
-                let Self { expiry, first, deleted, messages, .. } = self;
-                expiry.sweep(*messages, |seq| seq >= *first && !deleted.contains(seq));
+                self.lifetimes.expiry.insert(seq, expires);
+                self.lifetimes.expiry.sweep(self.messages, |seq| seq >= self.first && !self.deleted.contains(seq));
             }
         }
         self.note_last(seq, time, id);
@@ -109,12 +107,11 @@ impl Stream {
         } else {
             self.deleted.insert_range(self.last + 1..=upto);
         }
-        if self.index.is_masked() && upto == self.last + 1 {
-            self.bits.push_back(0);
+        if self.places.index.is_masked() && upto == self.last + 1 {
+            self.places.push_bit(0);
         } else {
             // Whatever the bits were for cannot be excluded from its block.
-            self.bits.clear();
-            self.bits_from = upto + 1;
+            self.places.restart_bits(upto);
         }
         self.last = upto;
         if covers_all {
@@ -129,18 +126,18 @@ impl Stream {
                 assert!(cause == Cause::Damage, "message {seq} is accounted for twice");
                 // The bytes of lost messages are written off together.
                 self.account(&Known { size: 0, ..known }, observer);
-                self.lost = self.lost.saturating_sub(1);
+                self.losses.lost = self.losses.lost.saturating_sub(1);
                 return;
             }
             return self.account(&known, observer);
         }
         self.count_down(1);
-        self.exempt.remove(seq);
-        self.unmarked.remove(seq);
+        self.lifetimes.exempt.remove(seq);
+        self.lifetimes.unmarked.remove(seq);
         // The head knows the size in the log, too.
         let known = self.head.remove(seq).unwrap_or(known);
         if cause.is_damage() {
-            self.damaged.insert(seq);
+            self.losses.damaged.insert(seq);
         }
         if cause != Cause::Consumed {
             observer.removed_one(seq, self.subjects.text(known.subject));
@@ -160,8 +157,8 @@ impl Stream {
         }
         if cause.is_damage() {
             let lost = self.needed_in(range.clone());
-            self.lost += lost;
-            self.counts_lost_bytes |= lost > 0;
+            self.losses.lost += lost;
+            self.losses.counts_lost_bytes |= lost > 0;
             self.owed.remove_range(range);
         } else if from == self.first && upto == self.last && from <= upto {
             return self.remove_all(cause, observer);
@@ -173,9 +170,9 @@ impl Stream {
         while start <= upto {
             let end = self.deleted.next_present(start).map_or(upto, |next| upto.min(next - 1));
             self.count_down(end - start + 1);
-            self.exempt.remove_range(start..=end);
-            self.unmarked.remove_range(start..=end);
-            let unaccounted = if cause.is_damage() { &mut self.damaged } else { &mut self.owed };
+            self.lifetimes.exempt.remove_range(start..=end);
+            self.lifetimes.unmarked.remove_range(start..=end);
+            let unaccounted = if cause.is_damage() { &mut self.losses.damaged } else { &mut self.owed };
             unaccounted.insert_range(start..=end);
             if from > self.first {
                 self.deleted.insert_range(start..=end);
@@ -194,20 +191,16 @@ impl Stream {
     /// No message lives any more, and none is owed: what is not known needs no looking up.
     fn remove_all(&mut self, cause: Cause, observer: &mut impl Observer) {
         let removed = self.first..=self.last;
-        for (segment, bytes) in std::mem::take(&mut self.space).iter() {
+        for (segment, bytes) in std::mem::take(&mut self.places.space).iter() {
             observer.dead(segment, bytes);
         }
         if self.config.is_memory() {
             observer.gone(self.needed_from()..=self.last);
         }
-        (self.messages, self.bytes, self.lost, self.counts_lost_bytes) = (0, 0, 0, false);
-        for seqs in [&mut self.damaged, &mut self.owed, &mut self.exempt, &mut self.unmarked] {
-            *seqs = Seqs::default();
-        }
+        (self.messages, self.bytes, self.owed, self.losses, self.lifetimes) = Default::default();
         self.subjects.clear();
-        self.expiry = Expiry::default();
-        self.index.clear();
-        self.pieces.clear();
+        self.places.index.clear();
+        self.places.pieces.clear();
         self.move_first(self.last + 1);
         if cause != Cause::Consumed {
             observer.removed(removed);
@@ -235,27 +228,11 @@ impl Stream {
         let size = u64::from(known.size);
         debug_assert!(size <= self.bytes, "message {} has {size} of {} bytes", known.seq, self.bytes);
         self.bytes = self.bytes.saturating_sub(size);
-        self.release(known.seq, known.record, observer);
-        self.subjects.removed(known.subject, known.seq);
-    }
-
-    /// A message needs its place no longer.
-    fn release(&mut self, seq: u64, record: u32, observer: &mut impl Observer) {
         if self.config.is_memory() {
-            return observer.gone(seq..=seq);
+            observer.gone(known.seq..=known.seq);
+        } else {
+            self.places.release(known.seq, known.record, observer);
         }
-        if seq > self.placed {
-            // Its run will find that it is not needed when it is placed.
-            return;
-        }
-        for piece in self.pieces.remove(&seq).unwrap_or_default() {
-            let bytes = self.space.take(piece.segment, 1, u64::from(piece.bytes));
-            observer.dead(piece.segment, bytes);
-        }
-        if let Some(stretch) = self.index.stretch(seq) {
-            let segment = stretch.entry.position.segment();
-            let bytes = self.space.take(segment, 1, u64::from(record));
-            observer.dead(segment, bytes);
-        }
+        self.subjects.removed(known.subject, known.seq);
     }
 }

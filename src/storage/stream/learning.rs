@@ -18,7 +18,7 @@ pub(super) struct Reading {
 impl Stream {
     /// A living message that was stored without a time of its own is to expire. That may be known already.
     pub(crate) fn learn_deadline(&mut self, seq: u64, deadline: Time) {
-        self.expiry.insert_earlier(seq, deadline);
+        self.lifetimes.expiry.insert_earlier(seq, deadline);
     }
 
     /// Holds the details of a block, which are ascending, against what the stream needs of it.

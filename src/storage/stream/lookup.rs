@@ -22,7 +22,7 @@ impl Stream {
     /// Whether the message with that number has left the stream because it was damaged.
     #[must_use]
     pub(crate) fn was_damaged(&self, seq: u64) -> bool {
-        self.damaged.contains(seq)
+        self.losses.damaged.contains(seq)
     }
 
     /// The first message at or after `from`.
@@ -55,7 +55,8 @@ impl Stream {
             let block = Block { from, upto: self.last, position: None };
             return if from <= block.upto { Lookup::Read(block) } else { Lookup::None };
         }
-        self.index.stretch_of_time(time).map_or(Lookup::None, |at| self.read(from.max(at.entry.first_seq), self.last))
+        let stretch = self.places.index.stretch_of_time(time);
+        stretch.map_or(Lookup::None, |at| self.read(from.max(at.entry.first_seq), self.last))
     }
 
     /// The first message at or after `from` whose subject `filter` matches.
@@ -140,7 +141,7 @@ impl Stream {
         let low = low.max(sure + 1).max(self.first);
         if low <= high {
             let mask = if is_complete { self.mask_of(filter) } else { index::places::ANY };
-            for stretch in self.index.stretches_back(high) {
+            for stretch in self.places.index.stretches_back(high) {
                 if stretch.mask & mask != 0 {
                     let (from, upto) = (stretch.entry.first_seq.max(low), stretch.upto.min(high));
                     let block = Block { from, upto, position: Some(stretch.entry.position) };
@@ -250,7 +251,7 @@ impl Stream {
             let needed = self.next_needed(from).unwrap_or(upto);
             return Some(Block { from, upto: upto.min(needed + MEMORY_BLOCK - 1), position: None });
         }
-        let stretch = self.index.stretch(from)?;
+        let stretch = self.places.index.stretch(from)?;
         Some(Block { from, upto: upto.min(stretch.upto), position: Some(stretch.entry.position) })
     }
 
@@ -274,7 +275,7 @@ impl Stream {
             let live = self.deleted.prev_absent(upto);
             return Some(Block { from: from.max(live.saturating_sub(MEMORY_BLOCK - 1)), upto, position: None });
         }
-        let stretch = self.index.stretch(upto)?;
+        let stretch = self.places.index.stretch(upto)?;
         let from = from.max(stretch.entry.first_seq).min(upto);
         Some(Block { from, upto, position: Some(stretch.entry.position) })
     }
@@ -287,7 +288,7 @@ impl Stream {
         if self.config.is_memory() {
             return self.read(low, high);
         }
-        for stretch in self.index.stretches(low).take_while(|stretch| stretch.entry.first_seq <= high) {
+        for stretch in self.places.index.stretches(low).take_while(|stretch| stretch.entry.first_seq <= high) {
             let (from, upto) = (stretch.entry.first_seq.max(low), stretch.upto.min(high));
             if stretch.mask & mask != 0 && from <= upto {
                 return Lookup::Read(Block { from, upto, position: Some(stretch.entry.position) });
@@ -297,7 +298,7 @@ impl Stream {
     }
 
     fn found(&self, seq: u64) -> Lookup {
-        let position = self.index.stretch(seq).map(|stretch| stretch.entry.position);
+        let position = self.places.index.stretch(seq).map(|stretch| stretch.entry.position);
         Lookup::Found { seq, block: Block { from: seq, upto: seq, position } }
     }
 
@@ -322,10 +323,11 @@ impl Stream {
     /// Where the log holds a message that [`Stream::is_needed`]: the batch at which its stretch of the index begins.
     #[must_use]
     pub fn place_of(&self, seq: u64) -> Option<Position> {
-        if self.config.is_memory() || seq > self.placed || !self.is_needed(seq) {
+        if self.config.is_memory() || seq > self.places.placed || !self.is_needed(seq) {
             return None;
         }
-        self.index.stretch(seq).filter(|stretch| stretch.entry.first_seq <= seq).map(|stretch| stretch.entry.position)
+        let stretch = self.places.index.stretch(seq);
+        stretch.filter(|stretch| stretch.entry.first_seq <= seq).map(|stretch| stretch.entry.position)
     }
 
     /// Whether a message is needed, and the batch at `batch` may hold its valid record (or the first part of it).
@@ -341,22 +343,23 @@ impl Stream {
         within: RangeInclusive<u64>,
         accepts: impl Fn(Position) -> bool,
     ) -> RangeInclusive<u64> {
-        let (low, high) = (*within.start(), self.placed.min(*within.end()));
-        let back = self.index.stretches_back(seq).take_while(|at| at.upto >= low && accepts(at.entry.position));
-        let forth = self.index.stretches(seq).take_while(|at| at.entry.first_seq <= high && accepts(at.entry.position));
+        let (low, high) = (*within.start(), self.places.placed.min(*within.end()));
+        let back = self.places.index.stretches_back(seq).take_while(|at| at.upto >= low && accepts(at.entry.position));
+        let forth =
+            self.places.index.stretches(seq).take_while(|at| at.entry.first_seq <= high && accepts(at.entry.position));
         back.last().map_or(seq, |at| at.entry.first_seq.max(low))..=forth.last().map_or(seq, |at| at.upto.min(high))
     }
 
     /// The last message that shares an index entry with `seq`.
     #[must_use]
     pub(crate) fn last_of_entry(&self, seq: u64) -> u64 {
-        self.index.stretch(seq).map_or(seq, |stretch| stretch.upto.min(self.placed).max(seq))
+        self.places.index.stretch(seq).map_or(seq, |stretch| stretch.upto.min(self.places.placed).max(seq))
     }
 
     /// The segments in which a message that [`Stream::is_needed`] lies: several if it is in parts.
     pub(crate) fn segments_of(&self, seq: u64) -> impl Iterator<Item = SegmentNo> + '_ {
         let place = self.place_of(seq).map(Position::segment);
-        let pieces = self.pieces.get(&seq).filter(|_| place.is_some()).into_iter().flatten();
+        let pieces = self.places.pieces.get(&seq).filter(|_| place.is_some()).into_iter().flatten();
         place.into_iter().chain(pieces.map(|piece| piece.segment))
     }
 }
@@ -395,7 +398,8 @@ impl Stream {
         let blocks = if self.config.is_memory() {
             [block(self.first, self.last, None)].into()
         } else {
-            self.index
+            self.places
+                .index
                 .stretches(self.first)
                 .map(|at| block(at.entry.first_seq, at.upto, Some(at.entry.position)))
                 .collect()

@@ -73,7 +73,7 @@ use self::index::space::Space;
 use self::index::subjects::{Kept, SubjectId, Subjects};
 use dedup::Dedup;
 pub(crate) use dedup::PREFETCHED_IDS;
-use placing::Piece;
+use placing::{LogPlaces, Piece};
 
 use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::log::format::varint::ReadError;
@@ -102,16 +102,8 @@ pub struct Stream {
     deleted: Seqs,
     /// Messages that do not live but are still counted in `bytes`, in their subjects and in `space`.
     owed: Seqs,
-    /// Messages whose details nobody could supply.
-    lost: u64,
-    /// `bytes` has those of lost messages in it: they are not written off yet.
-    counts_lost_bytes: bool,
-    /// Numbers whose messages went by damage and not by a removal, until the whole stream is purged.
-    damaged: Seqs,
-    /// Living messages that the greatest age does not touch.
-    exempt: Seqs,
-    /// Living messages that leave no marker.
-    unmarked: Seqs,
+    losses: Losses,
+    lifetimes: Lifetimes,
     /// Details of the oldest living messages.
     head: Head,
     subjects: Subjects,
@@ -119,21 +111,32 @@ pub struct Stream {
     dedup: Option<Box<Dedup>>,
     /// While a snapshot encodes those.
     captured_ids: Option<Box<snapshot::CapturedIds>>,
-    expiry: Expiry,
-
-    index: Index,
-    space: Space,
-    /// Further pieces of messages that lie in several batches, by number.
-    pieces: BTreeMap<u64, Vec<Piece>>,
-    /// The last message that the log has placed.
-    placed: u64,
-    /// The bits in the masks of the messages behind `bits_from`, as far as they are not placed.
-    bits: VecDeque<u8>,
-    bits_from: u64,
+    places: LogPlaces,
 
     grain: &'static Grain,
     /// In replay: changes that came before the messages which they follow.
     early: Option<Box<replay::Early>>,
+}
+
+/// What damage has taken from a stream.
+#[derive(Default)]
+struct Losses {
+    /// Messages whose details nobody could supply.
+    lost: u64,
+    /// The stream's `bytes` include those of lost messages: they are not written off yet.
+    counts_lost_bytes: bool,
+    /// Numbers whose messages went by damage and not by a removal, until the whole stream is purged.
+    damaged: Seqs,
+}
+
+/// The living messages whose time does not end as that of the others does.
+#[derive(Default)]
+struct Lifetimes {
+    /// Living messages that the greatest age does not touch.
+    exempt: Seqs,
+    /// Living messages that leave no marker.
+    unmarked: Seqs,
+    expiry: Expiry,
 }
 
 /// How much is known in memory. Always [`GRAIN`], but for tests, which reach the limits of these with few messages.
@@ -185,22 +188,13 @@ impl Stream {
             last_id: None,
             deleted: Seqs::default(),
             owed: Seqs::default(),
-            lost: 0,
-            counts_lost_bytes: false,
-            damaged: Seqs::default(),
-            exempt: Seqs::default(),
-            unmarked: Seqs::default(),
+            losses: Losses::default(),
+            lifetimes: Lifetimes::default(),
             head,
             subjects: Subjects::new(),
             dedup: None,
             captured_ids: None,
-            expiry: Expiry::default(),
-            index: Index::default(),
-            space: Space::default(),
-            pieces: BTreeMap::new(),
-            placed: first - 1,
-            bits: VecDeque::new(),
-            bits_from: 0,
+            places: LogPlaces::behind(first - 1),
             grain: &GRAIN,
             early: None,
         }
@@ -303,23 +297,23 @@ impl Stream {
     /// looked up, and still count on their subjects.
     #[must_use]
     pub fn lost(&self) -> u64 {
-        self.lost
+        self.losses.lost
     }
 
     /// Whether its bytes include those of lost messages, until a leader has counted the others.
     #[cfg(test)]
     pub(crate) fn counts_lost_bytes(&self) -> bool {
-        self.counts_lost_bytes
+        self.losses.counts_lost_bytes
     }
 
     /// What the stream occupies: bytes by segment.
     pub(crate) fn occupied(&self) -> impl Iterator<Item = (SegmentNo, u64)> + '_ {
-        self.space.iter()
+        self.places.space.iter()
     }
 
     /// The same in one segment.
     pub(crate) fn bytes_in(&self, segment: SegmentNo) -> u64 {
-        self.space.bytes_in(segment)
+        self.places.space.bytes_in(segment)
     }
 
     /// Living messages of a range.
@@ -337,7 +331,7 @@ impl Stream {
     pub(crate) fn index_bytes(&self) -> usize {
         self.subjects.memory_bytes()
             + self.dedup.as_ref().map_or(0, |dedup| dedup.memory_bytes())
-            + self.expiry.memory_bytes()
+            + self.lifetimes.expiry.memory_bytes()
     }
 
     fn head_max(&self) -> usize {

@@ -48,7 +48,7 @@ impl Stream {
             self.apply(Change::Remove { first: self.first, last: run.first_live - 1, cause: Cause::Other }, observer);
         }
         // A copy whose original was lost has no earlier place to leave.
-        let is_only_copy = run.first_seq > self.placed && run.last_seq <= self.last;
+        let is_only_copy = run.first_seq > self.places.placed && run.last_seq <= self.last;
         self.placed(&PlacedRun { moved_from: run.moved_from.filter(|_| !is_only_copy), ..*run }, observer);
         self.tidy();
     }
@@ -82,7 +82,7 @@ impl Stream {
     /// A run of messages whose content is damaged. No number is given twice, whatever became of its message.
     pub(crate) fn replay_damaged(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
         if self.wants(run) {
-            self.damaged.insert_range(run.first_seq.max(self.last + 1)..=run.last_seq);
+            self.losses.damaged.insert_range(run.first_seq.max(self.last + 1)..=run.last_seq);
         }
         self.replay(run, std::iter::empty(), observer);
     }
@@ -91,7 +91,7 @@ impl Stream {
     pub(crate) fn replay_gap(&mut self, run: &PlacedRun) {
         let from = run.first_live.max(self.last + 1);
         if from < run.first_seq {
-            self.damaged.insert_range(from..=run.first_seq - 1);
+            self.losses.damaged.insert_range(from..=run.first_seq - 1);
         }
     }
 
@@ -136,9 +136,8 @@ impl Stream {
     /// The end of replay.
     pub(crate) fn replayed(&mut self, observer: &mut impl Observer) {
         self.apply_early(u64::MAX, observer);
-        self.placed = self.last;
-        self.bits.clear();
-        self.bits_from = self.last + 1;
+        self.places.placed = self.last;
+        self.places.restart_bits(self.last);
         self.tidy();
     }
 

@@ -39,7 +39,7 @@ impl Stream {
     pub(crate) fn frame_snapshot(&self, out: &mut Vec<u8>, behind: &mut Vec<u8>) -> Remainder {
         put(out, VERSION);
         put_bytes(out, &serde_json::to_vec(&*self.config).expect("a configuration is plain data"));
-        for number in [self.first, self.last, self.messages, self.bytes, self.placed, self.lost] {
+        for number in [self.first, self.last, self.messages, self.bytes, self.places.placed, self.losses.lost] {
             put(out, number);
         }
         for time in [self.first_time, self.last_time] {
@@ -48,17 +48,17 @@ impl Stream {
         }
         put(out, u64::from(self.last_id.is_some()));
         out.extend_from_slice(&self.last_id.unwrap_or(0).to_le_bytes());
-        for seqs in [&self.deleted, &self.owed, &self.unmarked, &self.exempt] {
+        for seqs in [&self.deleted, &self.owed, &self.lifetimes.unmarked, &self.lifetimes.exempt] {
             seqs.encode(out);
         }
         let capture = self.dedup.as_deref().unwrap_or(&Dedup::new()).begin_encoding(out);
         let mut ids = (capture.bytes() > 0).then(|| Box::new(CapturedIds { capture, behind: Vec::new() }));
         let out = ids.as_mut().map_or(out, |ids| &mut ids.behind);
-        self.expiry.encode(out);
-        self.index.encode(out);
-        self.space.encode(out);
-        put(out, self.pieces.len() as u64);
-        for (seq, pieces) in &self.pieces {
+        self.lifetimes.expiry.encode(out);
+        self.places.index.encode(out);
+        self.places.space.encode(out);
+        put(out, self.places.pieces.len() as u64);
+        for (seq, pieces) in &self.places.pieces {
             put(out, *seq);
             put(out, pieces.len() as u64);
             for piece in pieces {
@@ -69,9 +69,9 @@ impl Stream {
         }
         put(out, self.subjects.len());
         self.encode_head(behind);
-        if !self.damaged.is_empty() || self.lost > 0 || self.counts_lost_bytes {
-            self.damaged.encode(behind);
-            put(behind, self.counts_lost_bytes.into());
+        if !self.losses.damaged.is_empty() || self.losses.lost > 0 || self.losses.counts_lost_bytes {
+            self.losses.damaged.encode(behind);
+            put(behind, self.losses.counts_lost_bytes.into());
         }
         let id_bytes = ids.as_ref().map_or(0, |ids| ids.capture.bytes() + ids.behind.len());
         Remainder { bytes: id_bytes + self.subjects.encoded_bytes(), ids }
@@ -153,8 +153,8 @@ impl Stream {
         stream.last = reader.number()?;
         stream.messages = reader.number()?;
         stream.bytes = reader.number()?;
-        stream.placed = reader.number()?;
-        stream.lost = reader.number()?;
+        stream.places.placed = reader.number()?;
+        stream.losses.lost = reader.number()?;
         if stream.first == 0 || stream.last >= config::SEQ_MAX || stream.first > stream.last + 1 {
             return Err(Flaw("numbers"));
         }
@@ -169,14 +169,14 @@ impl Stream {
         stream.deleted = Seqs::decode(reader)?;
         stream.owed = Seqs::decode(reader)?;
         // Before there were markers, those of the owed messages stood here that had become too old.
-        stream.unmarked = Seqs::decode(reader)?;
-        stream.owed.ranges().for_each(|range| stream.unmarked.remove_range(range));
-        stream.exempt = Seqs::decode(reader)?;
+        stream.lifetimes.unmarked = Seqs::decode(reader)?;
+        stream.owed.ranges().for_each(|range| stream.lifetimes.unmarked.remove_range(range));
+        stream.lifetimes.exempt = Seqs::decode(reader)?;
         stream.dedup = Some(Dedup::decode_buckets(reader)?).filter(|dedup| !dedup.is_empty()).map(Box::new);
         let ids = skip_ids(reader)?;
-        stream.expiry = Expiry::decode(reader)?;
-        stream.index = Index::decode(reader)?;
-        stream.space = Space::decode(reader)?;
+        stream.lifetimes.expiry = Expiry::decode(reader)?;
+        stream.places.index = Index::decode(reader)?;
+        stream.places.space = Space::decode(reader)?;
         for _ in 0..reader.count()? {
             let seq = reader.number()?;
             let mut pieces = Vec::new();
@@ -184,19 +184,20 @@ impl Stream {
                 let number = reader.small()?;
                 pieces.push(Piece { number, segment: SegmentNo(reader.small()?), bytes: reader.small()? });
             }
-            stream.pieces.insert(seq, pieces);
+            stream.places.pieces.insert(seq, pieces);
         }
         stream.decode_subjects(reader)?;
         stream.decode_head(reader)?;
         if reader.end().is_err() {
-            stream.damaged = Seqs::decode(reader)?;
+            stream.losses.damaged = Seqs::decode(reader)?;
         }
-        stream.counts_lost_bytes = if reader.end().is_err() { reader.number()? != 0 } else { stream.lost > 0 };
+        stream.losses.counts_lost_bytes =
+            if reader.end().is_err() { reader.number()? != 0 } else { stream.losses.lost > 0 };
         reader.end()?;
         if stream.live_in(stream.first..=stream.last) != stream.messages {
             return Err(Flaw("number of messages"));
         }
-        stream.bits_from = stream.last + 1;
+        stream.places.restart_bits(stream.last);
         Ok((stream, ids))
     }
 
@@ -227,7 +228,7 @@ impl Stream {
             counted = counted.checked_add(count).ok_or(Flaw("number of messages"))?;
         }
         self.subjects = restoring.finish();
-        if counted != self.messages + self.owed.len() + self.lost {
+        if counted != self.messages + self.owed.len() + self.losses.lost {
             return Err(Flaw("messages of the subjects"));
         }
         Ok(())

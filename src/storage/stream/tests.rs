@@ -20,7 +20,7 @@ use world::{Op, World, ops};
 impl Stream {
     /// Whether the time of a message is over that has its own.
     pub(crate) fn has_expired(&self, now: &Clock) -> bool {
-        self.expiry.next().is_some_and(|time| now.tick_of(time) <= now.tick()) && !self.config.sealed
+        self.lifetimes.expiry.next().is_some_and(|time| now.tick_of(time) <= now.tick()) && !self.config.sealed
     }
 
     /// What all copies of a stream agree on, whatever each has read and wherever it keeps its messages.
@@ -28,7 +28,7 @@ impl Stream {
         let mut subjects = Vec::new();
         self.subjects
             .visit_all(|id, subject| subjects.push((self.subjects.text(id).escape_ascii().to_string(), subject.count)));
-        let sets = [&self.deleted, &self.owed, &self.exempt, &self.unmarked].map(|seqs| {
+        let sets = [&self.deleted, &self.owed, &self.lifetimes.exempt, &self.lifetimes.unmarked].map(|seqs| {
             let mut ranges: Vec<RangeInclusive<u64>> = Vec::new();
             for range in seqs.ranges() {
                 match ranges.last_mut().filter(|last| last.end() + 1 == *range.start()) {

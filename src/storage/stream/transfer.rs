@@ -93,9 +93,9 @@ impl Stream {
     /// The segments with the living messages of a range, some more than once.
     pub(crate) fn segments_in(&self, seqs: RangeInclusive<u64>) -> impl Iterator<Item = SegmentNo> {
         let (first, last) = (self.first.max(*seqs.start()), *seqs.end());
-        let stretches = self.index.stretches(first).take_while(move |at| at.entry.first_seq <= last);
+        let stretches = self.places.index.stretches(first).take_while(move |at| at.entry.first_seq <= last);
         let living = stretches.filter(move |at| self.live_in(at.entry.first_seq.max(first)..=at.upto.min(last)) > 0);
-        let pieces = self.pieces.range(seqs).flat_map(|(_, pieces)| pieces);
+        let pieces = self.places.pieces.range(seqs).flat_map(|(_, pieces)| pieces);
         living.map(|at| at.entry.position.segment()).chain(pieces.map(|piece| piece.segment))
     }
 
@@ -165,7 +165,7 @@ impl Stream {
         self.last_time.into_iter().for_each(|time| put_signed(out, time));
         put(out, self.last_id.is_some().into());
         out.extend(self.last_id.into_iter().flat_map(u128::to_le_bytes));
-        self.unmarked.encode(out);
+        self.lifetimes.unmarked.encode(out);
         self.dedup.as_deref().filter(|_| ids == EndingIds::All).unwrap_or(&Dedup::new()).encode(out);
     }
 
@@ -173,7 +173,7 @@ impl Stream {
     pub(crate) fn adopt(&mut self, ending: Ending, observer: &mut impl Observer) {
         self.replayed(observer);
         self.take_numbers(ending.last);
-        (self.last_time, self.last_id, self.unmarked) = (ending.last_time, ending.last_id, ending.unmarked);
+        (self.last_time, self.last_id, self.lifetimes.unmarked) = (ending.last_time, ending.last_id, ending.unmarked);
         if !ending.dedup.is_empty() {
             self.dedup = Some(Box::new(ending.dedup));
         }

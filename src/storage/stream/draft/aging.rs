@@ -38,7 +38,7 @@ impl Draft {
 
     /// Whether the stream still has a message whose own time had come by `time`.
     pub(crate) fn has_expired(&self, stream: &Stream, time: Time) -> bool {
-        !self.config.sealed && stream.expiry.next().is_some_and(|next| next <= time)
+        !self.config.sealed && stream.lifetimes.expiry.next().is_some_and(|next| next <= time)
     }
 
     /// The first changes when messages go because of their age, the second when because of their own time.
@@ -58,7 +58,7 @@ impl Decider<'_> {
         let config = &self.draft.config;
         let oldest = config.max_age.and_then(|_| self.details(self.next_live(self.draft.aging.aged_upto + 1)));
         let aged = oldest.and_then(|oldest| config.aged_at(now, oldest.time));
-        let expired = self.stream.expiry.next().filter(|_| self.may_expire()).map(|time| now.tick_of(time));
+        let expired = self.stream.lifetimes.expiry.next().filter(|_| self.may_expire()).map(|time| now.tick_of(time));
         [aged, expired, self.stream.ids_end(now), self.draft.queue.shrinks_at()].into_iter().flatten().min()
     }
 
@@ -73,13 +73,13 @@ impl Decider<'_> {
     /// Removes committed messages whose own time has come. Returns whether to look again after the next commit.
     pub(super) fn expire(&mut self, now: &Clock, budget: &mut usize, recorder: &mut impl Recorder) -> bool {
         let (stream, time) = (self.stream, now.time_at(now.tick()));
-        if self.draft.config.sealed || stream.expiry.next().is_none_or(|next| next > time) {
+        if self.draft.config.sealed || stream.lifetimes.expiry.next().is_none_or(|next| next > time) {
             return false;
         }
         if !self.may_expire() {
             return true;
         }
-        for seq in stream.expiry.due(time) {
+        for seq in stream.lifetimes.expiry.due(time) {
             if *budget == 0 {
                 break;
             }
@@ -100,7 +100,7 @@ impl Decider<'_> {
             let Some(details) = self.details(seq) else { return Some(seq) };
             let is_exempt = match self.draft.queue.message(seq) {
                 Some(queued) => queued.expires == Some(NEVER),
-                None => self.stream.exempt.contains(seq),
+                None => self.stream.lifetimes.exempt.contains(seq),
             };
             if !is_exempt {
                 self.draft.config.aged_at(now, details.time).filter(|due| *due <= now.tick())?;
@@ -119,7 +119,7 @@ impl Decider<'_> {
             self.draft
                 .queue
                 .message(seq)
-                .map_or_else(|| self.stream.unmarked.contains(seq), |queued| queued.is_unmarked)
+                .map_or_else(|| self.stream.lifetimes.unmarked.contains(seq), |queued| queued.is_unmarked)
         };
         if self.draft.config.marker.is_none() || is_unmarked() {
             return self.evict(seq, details, Cause::Other);

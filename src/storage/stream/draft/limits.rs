@@ -129,8 +129,8 @@ impl Decider<'_> {
         let Some(max) = self.draft.config.max_per_subject else { return };
         self.follow_subjects();
         let Draft { overlay, crowding, .. } = self.draft;
-        let Stream { subjects, messages, owed, lost, .. } = self.stream;
-        overlay.visit_crowded(subjects, messages + owed.len() + lost, max, |subject| {
+        let Stream { subjects, messages, owed, losses, .. } = self.stream;
+        overlay.visit_crowded(subjects, messages + owed.len() + losses.lost, max, |subject| {
             crowding.subjects.insert(subject.into(), 0);
         });
     }

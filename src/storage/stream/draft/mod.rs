@@ -117,7 +117,7 @@ impl Draft {
     pub fn new(stream: &Stream) -> Self {
         let mut draft = Self::with_config(stream, Arc::clone(&stream.config));
         draft.on(stream).find_crowded();
-        if stream.counts_lost_bytes {
+        if stream.losses.counts_lost_bytes {
             draft.on(stream).recount_for(&(1..=stream.last));
         }
         draft

@@ -246,7 +246,7 @@ impl Decider<'_> {
     /// Records the removal of the messages up to a number that damage has taken from the front. That they are missing is
     /// not recorded, so that they are back when their file is: but not after a purge.
     pub(super) fn remove_missing(&mut self, upto: u64) {
-        let is_damaged = !self.stream.damaged.is_empty() || self.draft.missed_upto > self.draft.queue.applied();
+        let is_damaged = !self.stream.losses.damaged.is_empty() || self.draft.missed_upto > self.draft.queue.applied();
         let last = upto.min(self.draft.first - 1);
         if is_damaged && last > 0 {
             self.draft.queue.push(&Change::Remove { first: 1, last, cause: Cause::Other });

@@ -129,7 +129,8 @@ impl World {
             let moved = moved.flat_map(|run| run.records.iter().map(|record| (run.moved_from.unwrap(), record)));
             for (birth, record) in original.chain(moved) {
                 // Only if this is where the stream has it.
-                let place = self.stream.index.stretch(record.seq).map(|stretch| stretch.entry.position.segment());
+                let place =
+                    self.stream.places.index.stretch(record.seq).map(|stretch| stretch.entry.position.segment());
                 if self.stream.is_needed(record.seq) && place == Some(segment) {
                     live.insert(record.seq, (birth, record.clone()));
                 }
