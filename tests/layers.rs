@@ -60,7 +60,7 @@ const WIDE_TYPES: &[&str] = &[
     "config Options 84",
     "storage Config 29",
     "storage Draft 24",
-    "storage Group 27",
+    "storage Group 24",
     "storage Segments 23",
     "storage StreamSlot 21",
     "shard Account 24",

@@ -320,7 +320,7 @@ impl Group {
         self.receiving = None;
         self.record_doubt();
         self.empty(cx);
-        self.writes.iter_mut().for_each(|write| (write.last, write.held) = Default::default());
+        self.unflushed.writes.iter_mut().for_each(|write| (write.last, write.held) = Default::default());
         self.begin_doubt(cx, &[]);
     }
 
@@ -401,8 +401,8 @@ impl Group {
             if std::mem::take(&mut self.state.is_in_doubt) {
                 self.is_state_changed = true;
                 let pending = self.write_state(cx);
-                self.doubt_record = Some(pending);
-                self.await_flush(cx, pending, None);
+                self.unflushed.doubt_record = Some(pending);
+                self.unflushed.await_flush(cx, self.of, pending, None);
             }
             cx.store.repairs.stranded.forget_all(self.of);
             return;

@@ -258,7 +258,7 @@ impl Group {
         self.following.quorum_lost_at.into_iter().for_each(|due| wants.wake_at(due));
         let can_reach_majority = self.node.members().is_majority(|voter| self.is_reachable(&cx.common.links, voter));
         // A flush brings the next visit.
-        let is_flushed = self.writes.is_empty() && !self.node.entries().has_unwritten();
+        let is_flushed = self.unflushed.writes.is_empty() && !self.node.entries().has_unwritten();
         if self.is_waiting_for_reports() || !can_reach_majority || !is_flushed {
             return;
         }

@@ -166,7 +166,8 @@ impl Group {
         let Some(goal) = leading.and_then(|leading| leading.goal.as_ref()) else { return Move::Wait };
         let (members, me) = (self.node.members(), self.state.me);
         // Of a group in memory only the records of its state outlast a restart.
-        let is_recorded = !self.node.has_proposed_members() && (!self.is_memory(cx) || self.writes.is_empty());
+        let is_recorded =
+            !self.node.has_proposed_members() && (!self.is_memory(cx) || self.unflushed.writes.is_empty());
         if !is_recorded || goal.number < members.goal && !broken(Rule::EarlierGoalPursued) {
             return Move::Wait;
         }

@@ -109,13 +109,9 @@ pub(super) struct Group {
     state: State,
     /// Something else in `state` has changed, or the committed members have.
     is_state_changed: bool,
-    /// The record of the present term and vote.
-    vote_pending: Pending,
     /// The replicas that have spoken.
     peers: SmallVec<[Peer; 2]>,
-    writes: VecDeque<Write>,
-    /// Promises that wait for the next write.
-    held: Held,
+    unflushed: Unflushed,
     /// The store was told that the entries up to this one are committed.
     told: u64,
     /// No member needs the entries up to this one.
@@ -137,8 +133,6 @@ pub(super) struct Group {
     following: Following,
     leading: Option<Box<Leading>>,
     doubt: Option<Box<Doubt>>,
-    /// The record that it is in doubt no longer, until that is flushed.
-    doubt_record: Option<Pending>,
     receiving: Option<Box<Receiving>>,
     /// The number of the last transfer that it has had no need of.
     declined: u64,
@@ -157,6 +151,18 @@ struct Peer {
     id: ServerId,
     log: LogId,
     boot: u64,
+}
+
+/// The records of a replica that are on their way to the disk, and the promises that wait for them.
+#[derive(Debug, Default)]
+struct Unflushed {
+    writes: VecDeque<Write>,
+    /// Promises that wait for the next write.
+    held: Held,
+    /// The record of the present term and vote.
+    vote_pending: Pending,
+    /// The record that it is in doubt no longer, until that is flushed.
+    doubt_record: Option<Pending>,
 }
 
 /// What was given to the store and is not flushed.
@@ -189,7 +195,7 @@ impl Group {
     ) -> Self {
         let applied = cx.store.replica(of).map_or(ORIGIN, Replica::applied);
         let mut group = Self::new(cx.now, of, state, Entries::new(applied, []));
-        group.await_flush(cx, pending, None);
+        group.unflushed.await_flush(cx, of, pending, None);
         if birth != Birth::Fresh {
             group.begin_doubt(cx, members);
         } else if let Some(first) = members.first() {
@@ -237,10 +243,8 @@ impl Group {
             members_version: state.members.version,
             state,
             is_state_changed: false,
-            vote_pending: Pending::NONE,
             peers: SmallVec::new(),
-            writes: VecDeque::new(),
-            held: Held::default(),
+            unflushed: Unflushed::default(),
             shared: 0,
             is_incomplete: false,
             is_damaged: false,
@@ -251,7 +255,6 @@ impl Group {
             following: Following::new(now),
             leading: None,
             doubt: None,
-            doubt_record: None,
             receiving: None,
             declined: 0,
             abstention: None,
@@ -390,9 +393,9 @@ impl Group {
         if wants.polls {
             wants.wake_at(cx.now + HEARTBEAT_NS);
         }
-        if wants.deadline.is_none() && self.writes.is_empty() {
+        if wants.deadline.is_none() && self.unflushed.writes.is_empty() {
             self.node.rest();
-            self.writes.shrink_to_fit();
+            self.unflushed.writes.shrink_to_fit();
         }
         wants
     }
@@ -450,7 +453,7 @@ impl Group {
         let (node, entries) = (&self.node, self.node.entries());
         // Before that, the leader does not know what is committed, and the end of this log may be of another leader.
         let is_term_committed = entries.id(node.commit()).is_some_and(|id| id.term == node.term());
-        let is_sure = !self.state.is_in_doubt && self.doubt_record.is_none();
+        let is_sure = !self.state.is_in_doubt && self.unflushed.doubt_record.is_none();
         let is_whole = is_sure && !self.is_incomplete && self.receiving.is_none();
         let keeps_up = match self.leading {
             Some(_) => node.members().is_majority(|server| self.is_reachable(links, server)),
@@ -521,10 +524,12 @@ impl Group {
     fn dispatch(&mut self, cx: &mut Context<'_>) {
         let sleep = self.leading.as_ref().map_or(self.following.sleep, |leading| leading.sleep());
         // A single voter is elected before its vote is flushed. After a crash it would lead the same term again.
-        let is_term_flushed = self.state.term == self.node.term() && cx.store.commits.is_flushed(self.vote_pending);
+        let is_term_flushed =
+            self.state.term == self.node.term() && cx.store.commits.is_flushed(self.unflushed.vote_pending);
         let lacks_state = self.is_incomplete && self.receiving.is_none();
         let lineage = self.node.campaign_under_way().map(|_| self.whole_lineage(cx));
-        let (address, links, peers, held) = (self.address(cx), &mut cx.common.links, &self.peers, &mut self.held);
+        let (address, links, peers, held) =
+            (self.address(cx), &mut cx.common.links, &self.peers, &mut self.unflushed.held);
         let mut paused = SmallVec::<[ServerId; 2]>::new();
         self.node.take_messages(self.shared, sleep, |to, mut message| {
             let log = peers.iter().find(|peer| peer.id == to).map(|peer| peer.log);
@@ -557,8 +562,8 @@ impl Group {
         for entries in self.node.entries_mut().take_unwritten() {
             pending = pending.max(cx.store.replicator().append_entries(cx.clock, self.of, entries));
         }
-        if last.is_some() || !pending.is_none() || !self.held.0.is_empty() {
-            self.await_flush(cx, pending, last);
+        if last.is_some() || !pending.is_none() || !self.unflushed.held.0.is_empty() {
+            self.unflushed.await_flush(cx, self.of, pending, last);
         }
     }
 
@@ -566,7 +571,7 @@ impl Group {
     fn reload_entries(&mut self, cx: &mut Context<'_>) {
         let Some(replica) = cx.store.replica(self.of) else { return };
         self.node = Node::new(&self.state, Entries::new(replica.applied(), replica.unapplied().cloned()));
-        (self.told, self.is_incomplete, self.held) =
+        (self.told, self.is_incomplete, self.unflushed.held) =
             (replica.applied().index, replica.is_incomplete(), Held::default());
         self.led_terms = 0..=0;
         self.note_role(cx);
@@ -582,32 +587,14 @@ impl Group {
         let state = self.state.encode(self.records_lineage(cx));
         let pending = cx.store.replicator().save_replica_state(cx.clock, self.of, &state, Urgency::Now);
         if has_voted {
-            self.vote_pending = pending;
+            self.unflushed.vote_pending = pending;
         }
         pending
     }
 
-    /// What is held waits for `pending`, and for all writes before it.
-    fn await_flush(&mut self, cx: &mut Context<'_>, pending: Pending, last: Option<EntryId>) {
-        if let Some(write) = self.writes.back_mut().filter(|write| write.pending >= pending) {
-            write.last = last.or(write.last);
-            return write.held.append(&mut self.held);
-        }
-        self.writes.push_back(Write { pending, since: cx.now, last, held: std::mem::take(&mut self.held) });
-        if !cx.store.commits.is_flushed(pending) {
-            cx.common.flushes.push_back((pending, cx.now, self.of));
-        }
-    }
-
     /// Returns whether a write was flushed.
     fn note_flushes(&mut self, cx: &mut Context<'_>) -> bool {
-        self.doubt_record.take_if(|pending| cx.store.commits.is_flushed(*pending));
-        let count = self.writes.iter().take_while(|write| cx.store.commits.is_flushed(write.pending)).count();
-        let flushed = self.writes.drain(..count).reduce(|mut earlier, mut later| {
-            earlier.held.append(&mut later.held);
-            Write { last: later.last.or(earlier.last), ..earlier }
-        });
-        let Some(Write { since, last, held, .. }) = flushed else { return false };
+        let Some(Write { since, last, held, .. }) = self.unflushed.take_flushed(cx) else { return false };
         if let Some(last) = last {
             self.node.flushed(last);
         }
@@ -740,6 +727,30 @@ fn is_sound(entry: &RaftEntry) -> bool {
 impl Wants {
     fn wake_at(&mut self, due: Tick) {
         self.deadline = Some(self.deadline.map_or(due, |deadline| deadline.min(due)));
+    }
+}
+
+impl Unflushed {
+    /// What is held waits for `pending`, and for all writes before it.
+    fn await_flush(&mut self, cx: &mut Context<'_>, of: StreamId, pending: Pending, last: Option<EntryId>) {
+        if let Some(write) = self.writes.back_mut().filter(|write| write.pending >= pending) {
+            write.last = last.or(write.last);
+            return write.held.append(&mut self.held);
+        }
+        self.writes.push_back(Write { pending, since: cx.now, last, held: std::mem::take(&mut self.held) });
+        if !cx.store.commits.is_flushed(pending) {
+            cx.common.flushes.push_back((pending, cx.now, of));
+        }
+    }
+
+    /// The writes that are flushed, as one.
+    fn take_flushed(&mut self, cx: &Context<'_>) -> Option<Write> {
+        self.doubt_record.take_if(|pending| cx.store.commits.is_flushed(*pending));
+        let count = self.writes.iter().take_while(|write| cx.store.commits.is_flushed(write.pending)).count();
+        self.writes.drain(..count).reduce(|mut earlier, mut later| {
+            earlier.held.append(&mut later.held);
+            Write { last: later.last.or(earlier.last), ..earlier }
+        })
     }
 }
 

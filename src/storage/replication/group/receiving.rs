@@ -100,7 +100,7 @@ impl Group {
     }
 
     pub(super) fn confirm(&mut self, leader: ServerId, index: u64) {
-        self.held.push(leader, Message { term: self.node.term(), body: Body::Appended { index } });
+        self.unflushed.held.push(leader, Message { term: self.node.term(), body: Body::Appended { index } });
     }
 
     pub(super) fn go_on_receiving(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
@@ -150,7 +150,7 @@ impl Group {
         self.node.follow(leader, self.state.term);
         (self.told, self.receiving, self.led_terms) = (at.index, None, 0..=0);
         self.confirm(leader, at.index);
-        self.await_flush(cx, pending.max(state_pending), None);
+        self.unflushed.await_flush(cx, self.of, pending.max(state_pending), None);
     }
 }
 

@@ -54,7 +54,7 @@ impl Group {
         let pending = cx.store.replicator().append_entries(cx.clock, self.of, entries);
         self.reload_entries(cx);
         // The node takes them for flushed. All that it promises waits behind this.
-        self.await_flush(cx, pending, None);
+        self.unflushed.await_flush(cx, self.of, pending, None);
         true
     }
 
