@@ -205,14 +205,14 @@ impl Neighbours {
         };
         for account in local.config.access.accounts().keys() {
             self.audiences.get_or_insert_with(account, Vec::new);
-            accounts[account].journalled = journalled;
+            accounts[account].journal.of = journalled;
         }
     }
 
     /// Takes back all that was told of accounts that are retired now, while they still have their names.
     pub(crate) fn dissolve_audiences(&mut self, local: &mut Local, accounts: &mut Accounts, retired: &[AccountNo]) {
         for &account in retired {
-            accounts[account].journalled = Journalled::Nobody;
+            accounts[account].journal.of = Journalled::Nobody;
             let audiences = self.audiences.get_or_insert_with(account, Vec::new);
             audiences.iter_mut().for_each(|audience| audience.tally.reset());
             self.tell_changes(local, accounts, account);
@@ -230,13 +230,13 @@ impl Neighbours {
     /// The same for one account.
     #[inline]
     pub(super) fn tell_news(&mut self, local: &mut Local, accounts: &mut Accounts, account: AccountNo) {
-        if !accounts[account].journal.is_empty() {
+        if !accounts[account].journal.entries.is_empty() {
             self.read_journal(local, accounts, account);
         }
     }
 
     fn read_journal(&mut self, local: &mut Local, accounts: &mut Accounts, account: AccountNo) {
-        let journal = std::mem::take(&mut accounts[account].journal);
+        let journal = std::mem::take(&mut accounts[account].journal.entries);
         let access = Arc::clone(&local.config.access);
         let imports = access.account(account).crossings.iter().flat_map(|crossings| &crossings.stream_imports);
         for JournalEntry { holder, key, by } in &journal {

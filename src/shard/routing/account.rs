@@ -38,7 +38,7 @@ use crate::shard::neighbours::descriptor::{Holder, Provenance, Stake};
 use filtered_members::FilteredMembers;
 use interest_index::InterestIndex;
 use memo::DestinationMemo;
-use remote::{JournalEntry, Journalled, RemoteInterest};
+use remote::{InterestJournal, RemoteInterest};
 use stem::Stem;
 
 /// A receiver of the messages of a pattern.
@@ -183,27 +183,39 @@ pub(crate) struct Account {
     index: InterestIndex,
     memo: DestinationMemo,
     matches: Matches<Target>,
-    /// Own interest, as the other shards are told it; empty if there are none.
-    interest: Tally,
-    has_siblings: bool,
+    /// Own interest, as the other shards are told it; `None` if there are none.
+    interest: Option<Tally>,
     filtered: FilteredMembers,
     /// Of other servers' interest, by number, each with the count of its entries in the index.
     holders: HashMap<u32, (Arc<Holder>, usize), foldhash::fast::RandomState>,
-    pub(crate) journalled: Journalled,
-    /// Changes of interest that this shard's neighbours are yet to be told.
-    pub(crate) journal: Vec<JournalEntry>,
-    /// Subscriptions of which other servers are not told.
-    untold: Vec<SubSlot>,
-    /// What the service takes beside what its subscriptions say.
-    joined: Option<Joined>,
-    /// The subscriptions of the service that take those subjects, in ascending order.
-    service_slots: Box<[SubSlot]>,
+    pub(crate) journal: InterestJournal,
+    /// What the service takes beside what its subscriptions say, and the subscriptions that take it, ascending.
+    joined: Option<(Joined, Box<[SubSlot]>)>,
     /// Subjects that the service wants to know the interest in; `None` where it never has.
     watched: Option<Box<Watched>>,
+    acks: AckChoosers,
+}
+
+/// Counts those who tell acknowledgements apart.
+#[derive(Default)]
+struct AckChoosers {
     /// Subscriptions that get some of the [`ACKS`] and not others, but for those that `by_stream` counts.
     choosy: u32,
     /// Those that get the usual acknowledgements of whole streams, or none of them: of leaders in a cluster.
     by_stream: u32,
+}
+
+impl AckChoosers {
+    /// Counts a subscription that has come or gone, if it chooses among acknowledgements.
+    fn count(&mut self, pattern: &[u8], by: i32) {
+        if is_choosy(pattern) {
+            let is_by_stream = behind_acks(pattern).is_some_and(|rest| {
+                subject::tokens(rest).nth(1) == Some(b">") || subject::tokens(rest).count() > ACK_TOKENS
+            });
+            let count = if is_by_stream { &mut self.by_stream } else { &mut self.choosy };
+            *count = count.checked_add_signed(by).expect("only what was counted goes");
+        }
+    }
 }
 
 /// Acknowledgements of JetStream: each has a subject of its own.
@@ -274,14 +286,14 @@ impl Watched {
 impl Account {
     /// The first account of a shard, without a name.
     pub(super) fn new(has_siblings: bool) -> Self {
-        Self { has_siblings, ..Self::default() }
+        Self { interest: has_siblings.then(Tally::default), ..Self::default() }
     }
 
     /// Another one of the same shard.
     #[cold]
     pub(super) fn another(&self, number: AccountNo) -> Self {
         let (changed, index) = (Rc::clone(&self.changed), self.index.for_next_account());
-        Self { number, changed, index, ..Self::new(self.has_siblings) }
+        Self { number, changed, index, ..Self::new(self.interest.is_some()) }
     }
 
     /// Makes it the account that an access table describes.
@@ -296,7 +308,7 @@ impl Account {
     /// Whether anybody subscribes or watches here, or the siblings are yet to be told that nobody does.
     pub(super) fn has_interest(&self) -> bool {
         let is_watched = self.watched.as_ref().is_some_and(|watched| !watched.subjects.is_empty());
-        is_watched || !self.index.is_empty() || self.interest.has_changes()
+        is_watched || !self.index.is_empty() || self.interest.as_ref().is_some_and(Tally::has_changes)
     }
 
     /// A subscription has come or gone.
@@ -376,19 +388,8 @@ impl Account {
     /// chooses among them, and one for each consumer while they are chosen by stream only.
     #[inline(always)]
     pub(crate) fn common<'a>(&self, subject: &'a [u8]) -> &'a [u8] {
-        let Some(rest) = behind_acks(subject).filter(|_| self.choosy == 0) else { return subject };
-        if self.by_stream == 0 { ANY_ACK } else { &subject[..subject.len() - ack_number_bytes(rest)] }
-    }
-
-    /// Counts a subscription that has come or gone, if it chooses among acknowledgements.
-    fn count_choosy(&mut self, pattern: &[u8], by: i32) {
-        if is_choosy(pattern) {
-            let is_by_stream = behind_acks(pattern).is_some_and(|rest| {
-                subject::tokens(rest).nth(1) == Some(b">") || subject::tokens(rest).count() > ACK_TOKENS
-            });
-            let count = if is_by_stream { &mut self.by_stream } else { &mut self.choosy };
-            *count = count.checked_add_signed(by).expect("only what was counted goes");
-        }
+        let Some(rest) = behind_acks(subject).filter(|_| self.acks.choosy == 0) else { return subject };
+        if self.acks.by_stream == 0 { ANY_ACK } else { &subject[..subject.len() - ack_number_bytes(rest)] }
     }
 
     /// [`Account::destinations`] of a [common](Account::common) subject that the last ones do not cover.
@@ -491,9 +492,7 @@ impl Account {
                 destinations.queues.push(queue);
             }
         }
-        if let Some(apart) = self.joined.and_then(|joined| joined.split(subject)) {
-            self.add_service(&apart, &mut destinations);
-        }
+        self.add_service(subject, &mut destinations);
         Rc::new(destinations)
     }
 
@@ -501,19 +500,20 @@ impl Account {
     fn stem_of_matches(&self, subject: &[u8]) -> Option<Stem> {
         let stem = Stem::of(subject, self.matches.deciding_tokens)?;
         let text = stem.text(subject);
-        let may_be_joined = self.joined.is_some_and(|it| text.starts_with(it.prefix) || it.prefix.starts_with(text));
+        let may_be_joined =
+            self.joined.iter().any(|(it, _)| text.starts_with(it.prefix) || it.prefix.starts_with(text));
         (!may_be_joined && self.exports_all_under(text)).then_some(stem)
     }
 
-    /// Adds the services that take `subject`, here and elsewhere; clients see the subject as it was published.
+    /// Adds the services that take `subject` as a joined one, here and elsewhere; clients see the subject as it was published.
     fn add_service(&mut self, subject: &[u8], destinations: &mut Destinations) {
+        let Some((joined, slots)) = &self.joined else { return };
+        let Some(apart) = joined.split(subject) else { return };
         self.matches.clear();
-        self.index.matches(subject, &mut self.matches);
+        self.index.matches(&apart, &mut self.matches);
         for target in &self.matches.plain {
             match *target {
-                Target::Sub(slot)
-                    if self.service_slots.binary_search(&slot).is_ok() && !destinations.plain.contains(&slot) =>
-                {
+                Target::Sub(slot) if slots.binary_search(&slot).is_ok() && !destinations.plain.contains(&slot) => {
                     destinations.plain.push(slot)
                 }
                 Target::Sub(_) | Target::Neighbour { .. } => {}
@@ -525,7 +525,7 @@ impl Account {
     /// A service with these subscriptions also takes subjects that are `joined`.
     pub(crate) fn join(&mut self, joined: Joined, mut slots: Box<[SubSlot]>) {
         slots.sort_unstable();
-        (self.joined, self.service_slots) = (Some(joined), slots);
+        self.joined = Some((joined, slots));
         self.memo.void_all();
     }
 
@@ -573,7 +573,7 @@ impl Account {
     /// Adds a subscription of this shard of which other shards are not told.
     pub(crate) fn subscribe_here(&mut self, pattern: &[u8], queue: Option<&[u8]>, slot: SubSlot) {
         self.touch(pattern);
-        self.count_choosy(pattern, 1);
+        self.acks.count(pattern, 1);
         self.index.insert(pattern, queue, Target::Sub(slot));
         self.note(None, pattern, queue, 1);
         self.update_memo(pattern, queue, |destinations| {
@@ -592,7 +592,7 @@ impl Account {
     pub(crate) fn unsubscribe_here(&mut self, pattern: &[u8], queue: Option<&[u8]>, slot: SubSlot) {
         self.touch(pattern);
         let was_there = self.index.remove(pattern, queue, Target::Sub(slot));
-        self.count_choosy(pattern, -i32::from(was_there));
+        self.acks.count(pattern, -i32::from(was_there));
         debug_assert!(was_there, "a live subscription stands in the index");
         self.note(None, pattern, queue, -1);
         self.update_memo(pattern, queue, |destinations| {
@@ -643,17 +643,17 @@ impl Account {
         if old > 0 {
             let was_there = self.index.remove(pattern, queue, target(old));
             debug_assert!(was_there, "others take back only what they have told");
-            self.count_choosy(pattern, -i32::from(was_there));
+            self.acks.count(pattern, -i32::from(was_there));
         }
         if new > 0 {
-            self.count_choosy(pattern, 1);
+            self.acks.count(pattern, 1);
             self.index.insert(pattern, queue, target(new));
         }
     }
 
     fn count(&mut self, pattern: &[u8], queue: Option<&[u8]>, by: i64) {
-        if self.has_siblings {
-            self.interest.add(&join_key(pattern, queue), queue.is_some(), by);
+        if let Some(interest) = &mut self.interest {
+            interest.add(&join_key(pattern, queue), queue.is_some(), by);
             self.changed.for_siblings.insert(self.number);
         }
     }
@@ -690,7 +690,9 @@ impl Account {
 
     /// Gives out what the other shards have to be told since the last call.
     pub(crate) fn take_changes(&mut self, tell: impl FnMut(InterestChange)) {
-        self.interest.take_changes(tell);
+        if let Some(interest) = &mut self.interest {
+            interest.take_changes(tell);
+        }
     }
 }
 

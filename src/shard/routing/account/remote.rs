@@ -106,6 +106,16 @@ fn distance(holder: &Holder) -> u64 {
     }
 }
 
+/// What the neighbours of a shard are told of one account.
+#[derive(Default)]
+pub(crate) struct InterestJournal {
+    pub(crate) of: Journalled,
+    /// Changes of interest that this shard's neighbours are yet to be told.
+    pub(crate) entries: Vec<JournalEntry>,
+    /// Subscriptions of which other servers are not told.
+    untold: Vec<SubSlot>,
+}
+
 /// Whose changes of interest are kept in the journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Journalled {
@@ -131,44 +141,45 @@ impl Account {
         let number = holder.number;
         let is_choosy = || u32::from(holder.descriptor.exports.patterns().any(is_choosy));
         let (_, entries) = self.holders.entry(number).or_insert_with(|| {
-            self.choosy += is_choosy();
+            self.acks.choosy += is_choosy();
             (holder.clone(), 0)
         });
         *entries = *entries + usize::from(new > 0) - usize::from(old > 0);
         if *entries == 0 {
-            self.choosy -= is_choosy();
+            self.acks.choosy -= is_choosy();
             self.holders.remove(&number);
         }
         self.replace(key, |weight| Target::Neighbour { holder: number, weight }, old, new);
         let (pattern, queue) = split_key(key);
         self.update_memo(pattern, queue, |_| false);
         let is_near = holder.descriptor.side == Side::Spoke;
-        if matches!(holder.stake, Stake::Interest { .. }) && (is_near || self.journalled == Journalled::All) {
+        if matches!(holder.stake, Stake::Interest { .. }) && (is_near || self.journal.of == Journalled::All) {
             self.note(Some(holder), pattern, queue, i64::from(new) - i64::from(old));
         }
     }
 
     #[inline]
     pub(super) fn note(&mut self, holder: Option<&Arc<Holder>>, pattern: &[u8], queue: Option<&[u8]>, by: i64) {
-        if self.journalled != Journalled::Nobody {
-            self.journal.push(JournalEntry { holder: holder.cloned(), key: join_key(pattern, queue)[..].into(), by });
+        if self.journal.of != Journalled::Nobody {
+            let key = join_key(pattern, queue)[..].into();
+            self.journal.entries.push(JournalEntry { holder: holder.cloned(), key, by });
             self.changed.for_neighbours.insert(self.number);
         }
     }
 
     /// Adds a subscription for good, of which neither other shards nor other servers are told.
     pub(crate) fn subscribe_untold(&mut self, pattern: &[u8], slot: SubSlot) {
-        let journalled = std::mem::take(&mut self.journalled);
+        let journalled = std::mem::take(&mut self.journal.of);
         self.subscribe_here(pattern, None, slot);
-        self.journalled = journalled;
-        self.untold.push(slot);
+        self.journal.of = journalled;
+        self.journal.untold.push(slot);
     }
 
     /// Calls `visit` for all interest, as a journal from the beginning would add up to it.
     pub(crate) fn each_interest(&self, mut visit: impl FnMut(Option<&Holder>, &[u8], i64)) {
         self.index.for_each(|pattern, queue, target| {
             let (holder, weight) = match target {
-                Target::Sub(slot) if self.untold.contains(&slot) => return,
+                Target::Sub(slot) if self.journal.untold.contains(&slot) => return,
                 Target::Sub(_) => (None, 1),
                 Target::Sibling { weight, .. } => (None, weight),
                 Target::Neighbour { holder, weight } => (Some(&*self.holders[&holder].0), weight),

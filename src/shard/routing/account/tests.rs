@@ -45,14 +45,14 @@ fn acknowledgements_go_one_way_until_somebody_chooses() {
     account.subscribe_here(b"$JS.ACK.>", None, SubSlot(1));
     account.subscribe(b">", None, SubSlot(2));
     let (a, b) = (b"$JS.ACK.s.c.1.1.1.0.0", b"$JS.ACK.s.d.1.2.2.0.0");
-    assert_eq!((destinations(&mut account, a), account.choosy), ((vec![1, 2], SiblingMask::NONE), 0));
+    assert_eq!((destinations(&mut account, a), account.acks.choosy), ((vec![1, 2], SiblingMask::NONE), 0));
     account.subscribe(b"$JS.ACK.s.d.>", None, SubSlot(3));
     account.sibling_interest(SiblingPos(5), b"*.*.s.c.>", 0, 1);
     assert_eq!(destinations(&mut account, a), (vec![1, 2], SiblingPos(5).into()));
     assert_eq!(destinations(&mut account, b), (vec![1, 2, 3], SiblingMask::NONE));
     account.unsubscribe(b"$JS.ACK.s.d.>", None, SubSlot(3));
     account.sibling_interest(SiblingPos(5), b"*.*.s.c.>", 1, 0);
-    assert_eq!((destinations(&mut account, b), account.choosy), ((vec![1, 2], SiblingMask::NONE), 0));
+    assert_eq!((destinations(&mut account, b), account.acks.choosy), ((vec![1, 2], SiblingMask::NONE), 0));
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn siblings_are_told_only_transitions_and_weights() {
     account.unsubscribe(b"a", None, SubSlot(7));
     account.unsubscribe(b"q.*", Some(b"g"), SubSlot(4));
     assert_eq!(told(&mut account), [(b"a".to_vec(), 1, 0), (b"q.* g".to_vec(), 1, 0)]);
-    assert!(account.interest.is_empty());
+    assert!(account.interest.as_ref().is_none_or(Tally::is_empty));
 }
 
 #[test]
