@@ -61,7 +61,6 @@ const WIDE_TYPES: &[&str] = &[
     "storage Config 29",
     "storage Draft 24",
     "storage Group 24",
-    "storage Segments 23",
     "storage StreamSlot 21",
     "shard Conn 24",
     "streaming Home 23",

@@ -99,6 +99,48 @@ pub(super) struct Spare {
     pub(super) bytes: u32,
 }
 
+/// Files without batches that have to be overwritten or made before they can be used. One at a time is.
+#[derive(Debug, Default)]
+pub(super) struct UnreadyFiles {
+    /// Being made ready, and whether it held what is to be overwritten.
+    preparing: Option<(RequestId, Spare, bool)>,
+    /// Files whose old content is to be overwritten before they are used again.
+    tainted: VecDeque<Spare>,
+    /// The same, as soon as possible.
+    erasing: VecDeque<Spare>,
+    /// Files that could not be made ready, and whether they are to be overwritten as soon as possible. They may lack
+    /// their blocks, so the others come first.
+    failed: VecDeque<(Spare, bool)>,
+}
+
+impl UnreadyFiles {
+    /// Whether files wait for being overwritten.
+    pub(super) fn has_to_erase(&self) -> bool {
+        !self.erasing.is_empty() || self.failed.iter().any(|(_, erases)| *erases)
+    }
+
+    /// Whether the file to be made ready next has not been tried yet.
+    pub(super) fn has_untried(&self) -> bool {
+        !self.erasing.is_empty() || !self.tainted.is_empty()
+    }
+
+    pub(super) fn is_preparing(&self) -> bool {
+        self.preparing.is_some()
+    }
+
+    fn bytes(&self) -> u64 {
+        let tried = self.failed.iter().map(|(spare, _)| spare).chain(self.preparing.iter().map(|(_, spare, _)| spare));
+        self.tainted.iter().chain(&self.erasing).chain(tried).map(|spare| u64::from(spare.bytes)).sum()
+    }
+
+    /// The most urgent file, and whether it is to be overwritten as soon as possible.
+    fn take_next(&mut self) -> Option<(Spare, bool)> {
+        debug_assert!(self.preparing.is_none(), "one file at a time");
+        let erasing = self.erasing.pop_front().map(|spare| (spare, true));
+        erasing.or_else(|| Some((self.tainted.pop_front()?, false))).or_else(|| self.failed.pop_front())
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Segments {
     sizes: Sizes,
@@ -112,17 +154,7 @@ pub(super) struct Segments {
     pub(super) with_originals: BTreeSet<SegmentNo>,
     /// Ready for use.
     spare: VecDeque<Spare>,
-    /// Being made ready.
-    preparing: Option<(RequestId, Spare)>,
-    /// What is being made ready held what is to be overwritten.
-    erases: bool,
-    /// Files whose old content is to be overwritten before they are used again.
-    tainted: VecDeque<Spare>,
-    /// The same, as soon as possible.
-    erasing: VecDeque<Spare>,
-    /// Files that could not be made ready, and whether they are to be overwritten as soon as possible. They may lack
-    /// their blocks, so the others come first.
-    failed: VecDeque<(Spare, bool)>,
+    pub(super) unready: UnreadyFiles,
     next_slot: u32,
     next_no: u32,
     next_bytes: u32,
@@ -165,7 +197,7 @@ impl Segments {
         self.next_slot = self.next_slot.max(spare.slot.0 + 1);
         // One that a crash has left short gets a sensible size.
         let bytes = spare.bytes.clamp(self.sizes.min, self.sizes.max);
-        if clean { self.spare.push_back(spare) } else { self.tainted.push_back(Spare { bytes, ..spare }) }
+        if clean { self.spare.push_back(spare) } else { self.unready.tainted.push_back(Spare { bytes, ..spare }) }
     }
 
     /// A file that is not to be touched: its slot is never used.
@@ -176,7 +208,7 @@ impl Segments {
     /// Files are missing: no other gets a name under which one of them may be put back. That includes the `empty` ones.
     pub(super) fn leave_missing_slots(&mut self, empty: &[Slot]) {
         self.next_slot = self.next_slot.saturating_add(SLOTS_FOR_MISSING);
-        for files in [&mut self.tainted, &mut self.erasing] {
+        for files in [&mut self.unready.tainted, &mut self.unready.erasing] {
             files.retain(|file| !empty.contains(&file.slot));
         }
     }
@@ -249,7 +281,7 @@ impl Segments {
 
     /// Whether spare files are still being exchanged.
     pub(super) fn is_shrinking(&self) -> bool {
-        self.is_preparing() || !self.erasing.is_empty() || self.wants_small_file()
+        self.unready.is_preparing() || !self.unready.erasing.is_empty() || self.wants_small_file()
     }
 
     /// A file that holds another segment than this one, or none.
@@ -258,14 +290,10 @@ impl Segments {
         in_use.or_else(|| self.spare.front().map(|spare| spare.slot))
     }
 
-    /// Whether files wait for being overwritten.
-    pub(super) fn has_to_erase(&self) -> bool {
-        !self.erasing.is_empty() || self.failed.iter().any(|(_, erases)| *erases)
-    }
-
     /// The segments that hold what is to be overwritten, and [`UNUSED`] if files do that are in use no longer.
     pub(super) fn unerased(&self) -> Vec<SegmentNo> {
-        let unused = (self.erases || self.has_to_erase()).then_some(UNUSED);
+        let erases = self.unready.preparing.is_some_and(|(_, _, erases)| erases);
+        let unused = (erases || self.unready.has_to_erase()).then_some(UNUSED);
         let in_use = self.in_use.iter().filter(|(_, segment)| segment.erase).map(|(no, _)| *no);
         in_use.chain(self.gathered.iter().copied()).chain(unused).collect()
     }
@@ -276,30 +304,14 @@ impl Segments {
         for no in segments {
             match self.in_use.get_mut(&no) {
                 Some(segment) => segment.erase = true,
-                None => self.erasing.extend(self.spare.drain(..).chain(self.tainted.drain(..))),
+                None => self.unready.erasing.extend(self.spare.drain(..).chain(self.unready.tainted.drain(..))),
             }
         }
     }
 
-    /// Whether the file to be made ready next has not been tried yet.
-    pub(super) fn has_untried(&self) -> bool {
-        !self.erasing.is_empty() || !self.tainted.is_empty()
-    }
-
-    pub(super) fn is_preparing(&self) -> bool {
-        self.preparing.is_some()
-    }
-
     /// Bytes of all files.
     pub(super) fn total_bytes(&self) -> u64 {
-        let spare = self
-            .spare
-            .iter()
-            .chain(&self.tainted)
-            .chain(&self.erasing)
-            .chain(self.failed.iter().map(|(spare, _)| spare))
-            .chain(self.preparing.as_ref().map(|(_, spare)| spare));
-        self.used + self.index_bytes + spare.map(|spare| u64::from(spare.bytes)).sum::<u64>()
+        self.used + self.index_bytes + self.ready() + self.unready.bytes()
     }
 
     /// Whether another file is to be made ready: one for what follows the segment that is being written, and the
@@ -354,7 +366,7 @@ impl Segments {
 
     /// Bytes of the files that can still be made.
     fn unclaimed(&self) -> u64 {
-        let preparing = self.preparing.map_or(0, |(_, spare)| u64::from(spare.bytes));
+        let preparing = self.unready.preparing.map_or(0, |(_, spare, _)| u64::from(spare.bytes));
         let more = match (self.out_of_space, self.limit) {
             (true, _) => 0,
             (false, u64::MAX) => self.free,
@@ -368,11 +380,7 @@ impl Segments {
     /// The file to be made ready next, and whether it exists already. `None` if the log's own limit does not allow
     /// another one.
     pub(super) fn next_to_prepare(&mut self, id: RequestId) -> Option<(Spare, bool)> {
-        debug_assert!(self.preparing.is_none(), "one file at a time");
-        let erasing = self.erasing.pop_front().map(|spare| (spare, true));
-        let old = erasing.or_else(|| Some((self.tainted.pop_front()?, false))).or_else(|| self.failed.pop_front());
-        self.erases = old.is_some_and(|(_, erases)| erases);
-        let is_old = old.is_some();
+        let old = self.unready.take_next();
         let spare = match old {
             Some((spare, _)) => spare,
             None => {
@@ -386,8 +394,8 @@ impl Segments {
                 Spare { slot, bytes }
             }
         };
-        self.preparing = Some((id, spare));
-        Some((spare, is_old))
+        self.unready.preparing = Some((id, spare, old.is_some_and(|(_, erases)| erases)));
+        Some((spare, old.is_some()))
     }
 
     /// The next size, made smaller where little space is left: another one should fit.
@@ -404,18 +412,17 @@ impl Segments {
 
     /// The file of that request is ready, or is not to be had.
     pub(super) fn prepared(&mut self, id: RequestId, ready: bool) -> Option<Spare> {
-        let (_, spare) = self.preparing.take_if(|(asked, _)| *asked == id)?;
+        let (_, spare, erases) = self.unready.preparing.take_if(|(asked, ..)| *asked == id)?;
         if ready {
             (self.out_of_space, self.wanted) = (false, false);
             self.next_bytes = spare.bytes.saturating_mul(2).clamp(self.sizes.min, self.sizes.max);
             self.spare.push_back(spare);
-        } else if self.erases {
-            self.failed.push_back((spare, true));
+        } else if erases {
+            self.unready.failed.push_back((spare, true));
         } else {
             // It may exist in part, and is tried again before any new one, at the smallest size.
-            self.failed.push_back((Spare { bytes: self.sizes.min, ..spare }, false));
+            self.unready.failed.push_back((Spare { bytes: self.sizes.min, ..spare }, false));
         }
-        self.erases = false;
         Some(spare)
     }
 
@@ -444,8 +451,8 @@ impl Segments {
         let spare = Spare { slot: segment.slot, bytes: segment.bytes.max(self.sizes.min) };
         let is_cut = segment.bytes < spare.bytes;
         match (self.gathered.remove(&no) | self.with_originals.remove(&no) | segment.erase, failed || is_cut) {
-            (true, _) => self.erasing.push_back(spare),
-            (false, true) => self.tainted.push_back(spare),
+            (true, _) => self.unready.erasing.push_back(spare),
+            (false, true) => self.unready.tainted.push_back(spare),
             (false, false) => self.spare.push_back(spare),
         }
         // One that the reserve was short of brings no space for anything else.
@@ -458,7 +465,7 @@ impl Segments {
         if self.shrinks_to().is_some() && !self.more_wanted() {
             let largest = (0..self.spare.len()).max_by_key(|index| self.spare[*index].bytes);
             let largest = largest.filter(|_| self.spare.len() > RESERVED_SEGMENTS + 1);
-            return self.tainted.pop_back().or_else(|| self.spare.remove(largest?));
+            return self.unready.tainted.pop_back().or_else(|| self.spare.remove(largest?));
         }
         let last = self.spare.back().filter(|_| self.spare.len() > SPARES_MAX)?;
         if self.checkpoints_want_files(last.bytes.into()) { None } else { self.spare.pop_back() }
@@ -483,7 +490,7 @@ mod tests {
                 segments.prepared(RequestId(1), spare.slot != Slot(0));
                 spare.slot.0
             });
-            assert_eq!((tried, segments.spares(), segments.has_to_erase()), ([0, 1, 2, 3, 0], 3, erases));
+            assert_eq!((tried, segments.spares(), segments.unready.has_to_erase()), ([0, 1, 2, 3, 0], 3, erases));
         }
     }
 }

@@ -78,11 +78,11 @@ impl FilePreparer {
         traffic: &LogTraffic,
         ids: &mut RequestIds,
     ) -> Option<Request> {
-        if segments.is_preparing() || self.prepare_at.is_some_and(|at| now.tick() < at) {
+        if segments.unready.is_preparing() || self.prepare_at.is_some_and(|at| now.tick() < at) {
             return None;
         }
         self.prepare_at = None;
-        let is_needed = segments.more_wanted() || segments.has_to_erase() || segments.checkpoints_want_files(0);
+        let is_needed = segments.more_wanted() || segments.unready.has_to_erase() || segments.checkpoints_want_files(0);
         if !is_needed && let Some(spare) = segments.take_surplus() {
             let id = ids.issue();
             self.removing.push(id);
@@ -105,7 +105,7 @@ impl FilePreparer {
     }
 
     pub(super) fn failed(&mut self, now: &Clock, fault: DiskFault, segments: &mut Segments) {
-        self.prepare_at = Some(now.tick() + if segments.has_untried() { 0 } else { RETRY_NS });
+        self.prepare_at = Some(now.tick() + if segments.unready.has_untried() { 0 } else { RETRY_NS });
         segments.out_of_space |= fault == DiskFault::Full;
     }
 
@@ -123,5 +123,5 @@ impl FilePreparer {
 /// same, or logs could wait for each other.
 fn yields_space(segments: &Segments, claim: &Claim) -> bool {
     let is_claimed = claim.is_contended() && !segments.has_free_space();
-    is_claimed && segments.spares() > 0 && !segments.has_untried()
+    is_claimed && segments.spares() > 0 && !segments.unready.has_untried()
 }
