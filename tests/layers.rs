@@ -63,7 +63,6 @@ const WIDE_TYPES: &[&str] = &[
     "storage Group 24",
     "storage StreamSlot 21",
     "shard Conn 24",
-    "streaming Home 23",
     "jetstream ConsumerConfig 35",
     "jetstream StreamConfig 39",
 ];

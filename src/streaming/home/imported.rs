@@ -76,7 +76,7 @@ impl Importer {
         if !crate::base::subject::channel::channel_name_is_valid(name) {
             return Err("that is no name of a channel".to_owned());
         }
-        match self.home.by_name.get(&*name.to_lowercase()).map(|known| &self.home.channels[*known].name) {
+        match self.home.names.lower.get(&*name.to_lowercase()).map(|known| &self.home.channels[*known].name) {
             Some(known) if **known == *name => return Err("the store has a channel of that name".to_owned()),
             Some(known) => return Err(errors::other_case(name, known)),
             None => {}

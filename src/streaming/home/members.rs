@@ -2,14 +2,50 @@
 
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
+use hashbrown::HashMap;
+
 use super::log_lines::{self, Begins, Text};
-use super::{Home, HomeContext, Member, Quiet, subscribe};
-use crate::storage::consumer::Presence;
+use super::{Home, HomeContext, Member, Quiet, Recipient, subscribe};
+use crate::storage::consumer::{MemberId, Presence};
 use crate::storage::log::Pending;
-use crate::storage::store::Store;
+use crate::storage::store::{ConsumerKey, Store};
 use crate::streaming::protocol::errors;
 use crate::streaming::protocol::pb::UnsubscribeRequest;
 use crate::streaming::records::MemberRecord;
+
+/// The subscriptions that clients have now, and the ways to find them.
+#[derive(Debug, Default)]
+pub(super) struct MemberTable {
+    pub(super) by_number: HashMap<u64, Member, RandomState>,
+    pub(super) recipients: HashMap<(ConsumerKey, MemberId), Recipient, RandomState>,
+    /// Numbers of the members of a client.
+    pub(super) of_client: HashMap<Box<str>, Vec<u64>, RandomState>,
+    /// Members by the subjects for acknowledgements that nats-streaming-server has told their clients.
+    pub(super) foreign_acks: HashMap<Box<str>, u64, RandomState>,
+}
+
+impl MemberTable {
+    pub(super) fn insert(&mut self, group: ConsumerKey, record: MemberRecord) {
+        self.of_client.entry(record.client_id.as_str().into()).or_default().push(record.number);
+        self.by_number.insert(record.number, Member { group, record: Box::new(record), joined: None });
+    }
+
+    /// Forgets a subscription, but for its place in its group.
+    pub(super) fn remove(&mut self, number: u64) -> Option<Member> {
+        let member = self.by_number.remove(&number)?;
+        if let Some(numbers) = self.of_client.get_mut(&*member.record.client_id) {
+            numbers.retain(|of| *of != number);
+            if numbers.is_empty() {
+                self.of_client.remove(&*member.record.client_id);
+            }
+        }
+        if let Some(id) = member.joined {
+            self.recipients.remove(&(member.group, id));
+        }
+        Some(member)
+    }
+}
 
 impl Home {
     /// Ends a subscription; a durable one stays for later if `keeps_durable`.
@@ -22,7 +58,7 @@ impl Home {
     ) {
         match self.find(context, request) {
             Ok(number) => {
-                let set = self.set_of(self.members[&number].group.stream);
+                let set = self.set_of(self.members.by_number[&number].group.stream);
                 let pending = self.leave(context, number, keeps_durable);
                 self.send_after(context, set, pending, reply, Vec::new());
             }
@@ -43,44 +79,31 @@ impl Home {
 
     /// The subscription of a client that has this inbox, the one for acknowledgements or that for messages.
     fn find(&self, context: &HomeContext<'_>, request: &UnsubscribeRequest) -> Result<u64, &'static str> {
-        let Some(channel) = self.by_exact_name.get(request.subject.as_bytes()) else {
+        let Some(channel) = self.names.exact.get(request.subject.as_bytes()) else {
             return Err(errors::UNKNOWN_CHANNEL);
         };
         let number = self.acked_number(&request.inbox);
         let is_here = |number: &u64| {
-            let member = self.members.get(number);
+            let member = self.members.by_number.get(number);
             member.is_some_and(|member| self.groups.get(&member.group).is_some_and(|group| group.channel == *channel))
         };
-        let of_client = self.of_client.get(&*request.client_id).into_iter().flatten().copied();
+        let of_client = self.members.of_client.get(&*request.client_id).into_iter().flatten().copied();
         let with_inbox = |number: &u64| {
-            is_here(number) && self.members.get(number).is_some_and(|member| member.record.inbox == request.inbox)
+            is_here(number)
+                && self.members.by_number.get(number).is_some_and(|member| member.record.inbox == request.inbox)
         };
         // The client's own come first; only to tell errors apart it is asked whether somebody else has it.
         let found = number.filter(is_here).or_else(|| of_client.into_iter().find(with_inbox));
-        let found = found.or_else(|| self.members.keys().copied().find(with_inbox));
+        let found = found.or_else(|| self.members.by_number.keys().copied().find(with_inbox));
         let Some(number) = found else { return Err(errors::INVALID_SUBSCRIPTION) };
-        let is_own = self.members.get(&number).is_some_and(|member| member.record.client_id == request.client_id);
+        let is_own =
+            self.members.by_number.get(&number).is_some_and(|member| member.record.client_id == request.client_id);
         if is_own && context.registry.is_known(&request.client_id) { Ok(number) } else { Err(errors::UNKNOWN_CLIENT) }
-    }
-
-    /// Forgets a subscription, but for its place in its group.
-    pub(super) fn remove_member(&mut self, number: u64) -> Option<Member> {
-        let member = self.members.remove(&number)?;
-        if let Some(numbers) = self.of_client.get_mut(&*member.record.client_id) {
-            numbers.retain(|of| *of != number);
-            if numbers.is_empty() {
-                self.of_client.remove(&*member.record.client_id);
-            }
-        }
-        if let Some(id) = member.joined {
-            self.recipients.remove(&(member.group, id));
-        }
-        Some(member)
     }
 
     /// A subscription ends. The answer to whoever wants that waits for the result.
     pub(super) fn leave(&mut self, context: &mut HomeContext<'_>, number: u64, keeps_durable: bool) -> Pending {
-        let Some(member) = self.remove_member(number) else { return Pending::NONE };
+        let Some(member) = self.members.remove(number) else { return Pending::NONE };
         let key = member.group;
         if let Some(id) = member.joined {
             context.store.with_consumer(key, |consumer| consumer.leave(context.now.tick(), id));
@@ -118,20 +141,20 @@ impl Home {
 
     /// A client is known no longer: its subscriptions end, and durable ones wait for it.
     pub(in crate::streaming) fn client_gone(&mut self, context: &mut HomeContext<'_>, id: &str) {
-        for number in self.of_client.remove(id).unwrap_or_default() {
+        for number in self.members.of_client.remove(id).unwrap_or_default() {
             self.leave(context, number, true);
         }
     }
 
     /// The clients that have subscriptions here.
     pub(in crate::streaming) fn subscribers(&self) -> impl Iterator<Item = &str> {
-        self.of_client.keys().map(|id| &**id)
+        self.members.of_client.keys().map(|id| &**id)
     }
 
     /// Says what the subscriptions of a client can take.
     pub(in crate::streaming) fn set_presence(&self, store: &mut Store, id: &str, presence: Presence) {
-        for number in self.of_client.get(id).into_iter().flatten() {
-            let Some(member) = self.members.get(number) else { continue };
+        for number in self.members.of_client.get(id).into_iter().flatten() {
+            let Some(member) = self.members.by_number.get(number) else { continue };
             if let Some(joined) = member.joined {
                 store.with_consumer(member.group, |consumer| consumer.set_presence(joined, presence));
             }

@@ -54,6 +54,7 @@ use crate::storage::stream;
 use fullness::Fullness;
 pub(crate) use imported::{ImportedGroup, ImportedMember, Importer, stored_at};
 pub(super) use log_lines::Text;
+use members::MemberTable;
 use named::Named;
 pub(crate) use outlet::Outlet;
 pub(super) use publish::acknowledge;
@@ -137,6 +138,28 @@ impl Hash for ExactName {
     }
 }
 
+/// Finds channels by their names.
+#[derive(Debug, Default)]
+struct ChannelNames {
+    /// By name in small letters.
+    lower: HashMap<Arc<str>, usize, RandomState>,
+    /// By the exact name: what each publish asks.
+    exact: HashMap<ExactName, usize, RandomState>,
+}
+
+impl ChannelNames {
+    fn insert(&mut self, name: Arc<str>, channel: usize) {
+        let lower = name.to_lowercase();
+        self.lower.insert(if lower == *name { Arc::clone(&name) } else { lower.into() }, channel);
+        self.exact.insert(ExactName(name), channel);
+    }
+
+    fn remove(&mut self, name: &str) {
+        self.lower.remove(&*name.to_lowercase());
+        self.exact.remove(name.as_bytes());
+    }
+}
+
 /// A subscription, or a queue group.
 #[derive(Debug)]
 struct Group {
@@ -193,20 +216,12 @@ pub(super) struct Home {
     ack_prefix: String,
     /// Clients may be those of other servers, which pass on only what matches [`Home::ack_pattern`] as it stands.
     has_other_servers: bool,
-    /// Members by the subjects for acknowledgements that nats-streaming-server has told their clients.
-    foreign_acks: HashMap<Box<str>, u64, RandomState>,
     next_number: u64,
     channels: Slab<Box<Channel>>,
-    /// By name in small letters.
-    by_name: HashMap<Arc<str>, usize, RandomState>,
-    /// By the exact name: what each publish asks.
-    by_exact_name: HashMap<ExactName, usize, RandomState>,
+    names: ChannelNames,
     limits: Interner<ChannelLimits>,
     groups: HashMap<ConsumerKey, Group, RandomState>,
-    members: HashMap<u64, Member, RandomState>,
-    recipients: HashMap<(ConsumerKey, MemberId), Recipient, RandomState>,
-    /// Numbers of the members of a client.
-    of_client: HashMap<Box<str>, Vec<u64>, RandomState>,
+    members: MemberTable,
     /// By the [set](Home::set_of) that has their records.
     answers: WaitingAnswers<PendingAnswer>,
     /// Acknowledgements of publishes: a reply subject of that length, then the guid.
@@ -254,7 +269,7 @@ impl Home {
         if std::mem::replace(&mut self.has_other_servers, true) {
             return Vec::new();
         }
-        let records = self.members.values().map(|member| &member.record);
+        let records = self.members.by_number.values().map(|member| &member.record);
         let joined = records.filter(|record| !record.is_number_apart && record.ack_inbox.is_empty());
         joined.map(|record| self.ack_inbox(record.number, false)).collect()
     }
@@ -263,13 +278,13 @@ impl Home {
     fn acked_number(&self, inbox: &str) -> Option<u64> {
         match inbox.strip_prefix(self.member_prefix()) {
             Some(token) => u64::from_str_radix(token.strip_prefix('.').unwrap_or(token), 16).ok(),
-            None => self.foreign_acks.get(inbox).copied(),
+            None => self.members.foreign_acks.get(inbox).copied(),
         }
     }
 
     /// The subjects for acknowledgements that another server has told to clients.
     pub(super) fn foreign_acks(&self) -> impl Iterator<Item = &str> {
-        self.foreign_acks.keys().map(|inbox| &**inbox)
+        self.members.foreign_acks.keys().map(|inbox| &**inbox)
     }
 
     /// The names of the channels.
@@ -289,8 +304,7 @@ impl Home {
 
     /// Takes what the store gives out for the service.
     pub(super) fn outlet<'a>(&'a self, traffic: &'a mut Traffic) -> Outlet<'a> {
-        let Self { groups, members, recipients, .. } = self;
-        Outlet { groups, members, recipients, traffic }
+        Outlet { groups: &self.groups, members: &self.members, traffic }
     }
 
     /// Channels that have come and gone since the last call.
@@ -357,8 +371,8 @@ impl Home {
 
     /// Gives back memory that only work needs.
     pub(super) fn rest(&mut self) {
-        shrink(&mut self.members);
-        shrink(&mut self.recipients);
+        shrink(&mut self.members.by_number);
+        shrink(&mut self.members.recipients);
         self.acks.rest();
         self.answers.rest();
     }
@@ -409,14 +423,14 @@ impl Home {
 
     /// The channel of that name, which is made if there is none and there may be one more.
     fn channel_of(&mut self, context: &mut HomeContext<'_>, name: &[u8]) -> Result<usize, NoChannel> {
-        if let Some(channel) = self.by_exact_name.get(name) {
+        if let Some(channel) = self.names.exact.get(name) {
             return Ok(*channel);
         }
         let name = std::str::from_utf8(name).map_err(|_| NoChannel::BadName)?;
         if !channel_name_is_valid(name) || name.len() > NAME_BYTES_MAX {
             return Err(NoChannel::BadName);
         }
-        if let Some(other) = self.by_name.get(&*name.to_lowercase()) {
+        if let Some(other) = self.names.lower.get(&*name.to_lowercase()) {
             return Err(NoChannel::Refused(errors::other_case(name, &self.channels[*other].name)));
         }
         if !self.is_memory && !context.store.has_room_to_grow() {
@@ -445,9 +459,7 @@ impl Home {
     }
 
     fn add_channel(&mut self, now: Tick, name: &str, stream: StreamId, limits: ChannelLimits) -> usize {
-        let lower = name.to_lowercase();
         let name = Arc::<str>::from(name);
-        let lower = if lower == *name { Arc::clone(&name) } else { lower.into() };
         let channel = self.channels.insert(Box::new(Channel {
             name: Arc::clone(&name),
             stream,
@@ -461,8 +473,7 @@ impl Home {
             fullness: Fullness::default(),
             seen: 0,
         }));
-        self.by_name.insert(lower, channel);
-        self.by_exact_name.insert(ExactName(name), channel);
+        self.names.insert(name, channel);
         channel
     }
 
@@ -512,8 +523,7 @@ impl Home {
         if let Some(at) = gone.watched {
             self.idle.remove(&(at, channel));
         }
-        self.by_name.remove(&*gone.name.to_lowercase());
-        self.by_exact_name.remove(gone.name.as_bytes());
+        self.names.remove(&gone.name);
         gone
     }
 

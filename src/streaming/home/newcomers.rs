@@ -35,7 +35,7 @@ impl Home {
     ) -> Option<Tick> {
         self.newcomers.retain(|Newcomer { number, inbox, until }| {
             let waits = *until > context.now.tick() && !interest.is_wanted(AccountNo::DEFAULT, inbox);
-            if let Some(member) = self.members.get(number)
+            if let Some(member) = self.members.by_number.get(number)
                 && let Some(id) = member.joined
             {
                 let presence = if waits { Presence::Held } else { Presence::Ready };

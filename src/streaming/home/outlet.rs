@@ -3,7 +3,8 @@
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-use super::{Group, Member, Recipient, Traffic};
+use super::members::MemberTable;
+use super::{Group, Traffic};
 use crate::shard::service::Outbox;
 use crate::storage::consumer::{Delivery, MemberId, Target};
 use crate::storage::log::Message;
@@ -13,8 +14,7 @@ use crate::streaming::protocol::wire::MsgProto;
 /// Takes what a store gives out.
 pub(crate) struct Outlet<'a> {
     pub(super) groups: &'a HashMap<ConsumerKey, Group, RandomState>,
-    pub(super) members: &'a HashMap<u64, Member, RandomState>,
-    pub(super) recipients: &'a HashMap<(ConsumerKey, MemberId), Recipient, RandomState>,
+    pub(super) members: &'a MemberTable,
     pub(super) traffic: &'a mut Traffic,
 }
 
@@ -23,7 +23,7 @@ impl Outlet<'_> {
     #[cold]
     fn trace(&self, consumer: ConsumerKey, to: MemberId, channel: &str, seq: u64, delivery: &Delivery) {
         let members = self.groups.get(&consumer).into_iter().flat_map(|group| &group.members);
-        let mut members = members.filter_map(|number| self.members.get(number));
+        let mut members = members.filter_map(|number| self.members.by_number.get(number));
         let Some(member) = members.find(|member| member.joined == Some(to)) else { return };
         let action = if delivery.deliveries > 1 { "Redelivering" } else { "Delivering" };
         let (client, subid) = (&member.record.client_id, member.record.number);
@@ -40,7 +40,7 @@ impl Outlet<'_> {
         delivery: &Delivery,
     ) {
         let Target::Member(member) = to else { return };
-        let Some(recipient) = self.recipients.get(&(consumer, member)) else { return };
+        let Some(recipient) = self.members.recipients.get(&(consumer, member)) else { return };
         if tracing::event_enabled!(tracing::Level::TRACE) {
             self.trace(consumer, member, &recipient.channel, message.seq, delivery);
         }

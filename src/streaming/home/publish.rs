@@ -111,7 +111,7 @@ impl Home {
     /// Takes an acknowledgement that came on this subject. What makes no sense is passed over.
     pub(in crate::streaming) fn acknowledged(&self, store: &mut Store, now: &Clock, subject: &[u8], payload: &[u8]) {
         let number = std::str::from_utf8(subject).ok().and_then(|subject| self.acked_number(subject));
-        let Some(member) = number.and_then(|number| self.members.get(&number)) else { return };
+        let Some(member) = number.and_then(|number| self.members.by_number.get(&number)) else { return };
         let Some(ack) = Ack::decode(payload) else { return };
         let key = member.group;
         let channel = self.groups.get(&key).map(|group| &self.channels[group.channel].name);

@@ -8,7 +8,7 @@ use slab::Slab;
 
 use super::replicated::Replicated;
 use super::subscribe::terms;
-use super::{Home, HomeContext, Member, Quiet, Recipient, stream_config};
+use super::{Home, HomeContext, Quiet, Recipient, stream_config};
 use crate::base::clock::{Clock, Time};
 use crate::base::compact::Interner;
 use crate::config::streaming::Options;
@@ -95,15 +95,11 @@ impl Home {
             // An acknowledgement of an earlier life must not count for a member of this one: the time goes on.
             next_number: now.time().unsigned_abs() >> 10,
             has_other_servers: false,
-            foreign_acks: HashMap::default(),
             channels: Slab::new(),
-            by_name: HashMap::default(),
-            by_exact_name: HashMap::default(),
+            names: Default::default(),
             limits: Interner::default(),
             groups: HashMap::default(),
-            members: HashMap::default(),
-            recipients: HashMap::default(),
-            of_client: HashMap::default(),
+            members: Default::default(),
             answers: Default::default(),
             acks: Default::default(),
             backpressure: Default::default(),
@@ -192,11 +188,10 @@ impl Home {
             }
             channel.online += 1;
             group.members.push(record.number);
-            self.of_client.entry(record.client_id.as_str().into()).or_default().push(record.number);
             if !record.ack_inbox.is_empty() {
-                self.foreign_acks.insert(record.ack_inbox.as_str().into(), record.number);
+                self.members.foreign_acks.insert(record.ack_inbox.as_str().into(), record.number);
             }
-            self.members.insert(record.number, Member { group: key, record: Box::new(record), joined: None });
+            self.members.insert(key, record);
         }
     }
 
@@ -217,7 +212,8 @@ impl Home {
         if group.offline.take_if(|_| !group.members.is_empty()).is_some() {
             self.channels[group.channel].offline -= 1;
         }
-        let strangers = group.members.iter().filter(|number| !context.registry.holds(&self.members[*number].record));
+        let strangers =
+            group.members.iter().filter(|number| !context.registry.holds(&self.members.by_number[*number].record));
         for number in strangers.copied().collect::<Vec<_>>() {
             self.leave(context, number, true);
         }
@@ -231,13 +227,13 @@ impl Home {
         }
         let mut numbers = group.members.clone();
         numbers.sort_unstable();
-        let members = numbers.iter().map(|number| terms(&self.members[number].record)).collect::<Vec<_>>();
+        let members = numbers.iter().map(|number| terms(&self.members.by_number[number].record)).collect::<Vec<_>>();
         let rejoined = context.store.with_consumer(key, |consumer| consumer.rejoin(context.now.tick(), &members));
         for (number, id) in numbers.into_iter().zip(rejoined.and_then(Result::ok).unwrap_or_default()) {
-            let Some(member) = self.members.get_mut(&number) else { continue };
+            let Some(member) = self.members.by_number.get_mut(&number) else { continue };
             member.joined = Some(id);
             if let Some(recipient) = Recipient::new(&member.record.inbox, self.channels[group.channel].name.clone()) {
-                self.recipients.insert((key, id), recipient);
+                self.members.recipients.insert((key, id), recipient);
             }
         }
     }
@@ -252,7 +248,7 @@ impl Home {
                 continue;
             }
             let offline = self.groups.get(&key).and_then(|group| group.offline.as_ref());
-            if !self.members.contains_key(&number) && offline.is_none_or(|offline| offline.number != number) {
+            if !self.members.by_number.contains_key(&number) && offline.is_none_or(|offline| offline.number != number) {
                 self.unset_member(context, key, number);
             }
         }

@@ -88,7 +88,7 @@ impl Home {
 
     /// Whether requests for a channel can be carried out.
     pub(in crate::streaming) fn has_channel(&self, name: &[u8]) -> bool {
-        self.by_exact_name.contains_key(name)
+        self.names.exact.contains_key(name)
     }
 
     /// Takes over a channel that is led here, unless it has it. `presence` says what a client can take.
@@ -110,7 +110,7 @@ impl Home {
         self.groups_of(of).into_iter().for_each(|key| self.resume_group(context, key));
         self.drop_orphans(context, of);
         for key in self.groups_of(of) {
-            for member in self.groups[&key].members.iter().map(|number| &self.members[number]) {
+            for member in self.groups[&key].members.iter().map(|number| &self.members.by_number[number]) {
                 let (record, presence) = (&member.record, presence(&member.record.client_id));
                 let Some(id) = member.joined else { continue };
                 context.store.with_consumer(key, |consumer| consumer.set_presence(id, presence));
@@ -132,7 +132,7 @@ impl Home {
         let Some(channel) = self.replicated().channels.remove(&of) else { return };
         for key in self.groups_of(of) {
             for number in self.remove_group(key).into_iter().flat_map(|group| group.members) {
-                if let Some(id) = self.remove_member(number).and_then(|member| member.joined) {
+                if let Some(id) = self.members.remove(number).and_then(|member| member.joined) {
                     store.with_consumer(key, |consumer| consumer.set_presence(id, Presence::Held));
                 }
             }
@@ -164,7 +164,7 @@ impl Home {
 
     /// Ends the subscriptions of clients that have gone while another node served.
     pub(in crate::streaming) fn drop_strangers(&mut self, context: &mut HomeContext<'_>) {
-        let strangers = self.members.iter().filter(|(_, member)| !context.registry.holds(&member.record));
+        let strangers = self.members.by_number.iter().filter(|(_, member)| !context.registry.holds(&member.record));
         for number in strangers.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.leave(context, number, true);
         }

@@ -43,7 +43,7 @@ impl Home {
 
     fn subscriptions(&self, store: &Store, key: ConsumerKey, group: &Group) -> Vec<SubscriptionSnapshot> {
         let Some(consumer) = store.consumer(key) else { return Vec::new() };
-        let members = group.members.iter().filter_map(|number| self.members.get(number));
+        let members = group.members.iter().filter_map(|number| self.members.by_number.get(number));
         let online = members.map(|member| {
             let held = member.joined.and_then(|id| consumer.member(id)).map_or(0, |(pending, _)| pending);
             (&member.record, held.into())

@@ -7,7 +7,7 @@ use prost::Message as _;
 use super::log_lines::{self, Begins};
 use super::newcomers::Newcomer;
 use super::replicated::random_number;
-use super::{Channel, Group, Home, HomeContext, Member, NoChannel, NotLed, PendingAnswer, Recipient, respond};
+use super::{Channel, Group, Home, HomeContext, NoChannel, NotLed, PendingAnswer, Recipient, respond};
 use crate::base::clock::{Clock, Time};
 use crate::base::compact::First as _;
 use crate::shard::service::Outbox;
@@ -255,8 +255,7 @@ impl Home {
             channel.offline -= 1;
             self.unset_member(context, key, offline.number);
         }
-        self.of_client.entry(record.client_id.as_str().into()).or_default().push(number);
-        self.members.insert(number, Member { group: key, record: Box::new(record), joined: None });
+        self.members.insert(key, record);
         let answer = PendingAnswer::Subscribed { reply: reply.into(), number };
         self.answer_after(context, self.set_of(key.stream), pending.max(put), answer);
     }
@@ -267,14 +266,14 @@ impl Home {
         let response = SubscriptionResponse { ack_inbox, error: String::new() };
         respond(context.out, reply, &response.encode_to_vec());
         // It may have left meanwhile.
-        let Some(member) = self.members.get_mut(&number) else { return };
+        let Some(member) = self.members.by_number.get_mut(&number) else { return };
         let (key, record) = (member.group, &member.record);
         let Some(group) = self.groups.get(&key) else { return };
         let Ok(Some(id)) = context.store.join(context.now, key, terms(record)) else { return };
         member.joined = Some(id);
         let channel = self.channels[group.channel].name.clone();
         if let Some(recipient) = Recipient::new(&record.inbox, channel) {
-            self.recipients.insert((key, id), recipient);
+            self.members.recipients.insert((key, id), recipient);
             if self.has_other_servers && context.options.outer.urls.is_empty() {
                 self.newcomers.push(Newcomer::new(context, number, &record.inbox));
             }
