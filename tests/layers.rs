@@ -55,13 +55,14 @@ const METHODS_MAX: usize = 150;
 const FIELDS_MAX: usize = 20;
 /// A type with no more methods than this is plain data, with as many fields as its format.
 const PLAIN_DATA_METHODS_MAX: usize = 12;
-/// Other types above [`FIELDS_MAX`], by layer. These numbers may only fall.
+/// Other types above [`FIELDS_MAX`], by layer. These numbers may only fall. Options and configurations mirror their
+/// formats. `Draft` repeats the numbers of its stream, which every decision reads. What is left of `Group` and `Conn` are
+/// parts, and flags that share no rule.
 const WIDE_TYPES: &[&str] = &[
     "config Options 84",
     "storage Config 29",
     "storage Draft 24",
     "storage Group 24",
-    "storage StreamSlot 21",
     "shard Conn 24",
     "jetstream ConsumerConfig 35",
     "jetstream StreamConfig 39",

@@ -223,7 +223,7 @@ impl Store {
         let (stream, draft, mut recorder) = self.writer().decide(now, of).ok_or(NO_STREAM)?;
         let purged = draft.on(stream).purge(purge, &mut recorder);
         if let (Ok(Some(_)), Some(slot)) = (&purged, self.streams.slot_mut(of)) {
-            slot.purged_below = slot.draft.first_seq();
+            slot.purge.purged_below = slot.draft.first_seq();
         }
         self.writer().await_commit(of, &[]);
         if matches!(purged, Ok(Some(_))) {

@@ -273,10 +273,7 @@ struct StreamSlot {
     armed: Option<Tick>,
     /// The last flush that it is going to hear of.
     awaited: Pending,
-    /// Its first message after the last purge that was decided.
-    purged_below: u64,
-    /// How far its consumers have been moved because of that.
-    passed_below: u64,
+    purge: PurgeFront,
     /// What was read of a block that it wants details of.
     gathering: Option<Box<settling::Gathering>>,
     /// What an index has found for it, and it has not taken yet.
@@ -294,6 +291,23 @@ struct StreamSlot {
     noted_index_bytes: usize,
     /// `None` for a stream without a group.
     replica: Option<Box<Replica>>,
+}
+
+/// How far the consumers of a stream have followed its purges.
+#[derive(Debug, Default)]
+struct PurgeFront {
+    /// The stream's first message after the last purge that was decided.
+    purged_below: u64,
+    /// How far its consumers have been moved because of that.
+    passed_below: u64,
+}
+
+impl PurgeFront {
+    /// Where consumers are to be moved, if further than before. The committed stream begins at `first_seq`.
+    fn advance(&mut self, first_seq: u64) -> Option<u64> {
+        self.passed_below = Some(self.purged_below.min(first_seq)).filter(|first| *first > self.passed_below)?;
+        Some(self.passed_below)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -572,8 +586,7 @@ impl StreamSlot {
             dirty: false,
             armed: None,
             awaited: Pending::NONE,
-            purged_below: 0,
-            passed_below: 0,
+            purge: PurgeFront::default(),
             gathering: None,
             matches: None,
             expiry_wait: None,

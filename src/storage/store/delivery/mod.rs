@@ -320,11 +320,7 @@ impl Streams {
     /// After a purge consumers stand at the stream's first message at least, and show that. Other removals do not move them.
     pub(super) fn pass_purged(&mut self, of: StreamId) {
         let Some(slot) = self.slot_mut(of) else { return };
-        let first = slot.purged_below.min(slot.stream.first_seq());
-        if first <= slot.passed_below {
-            return;
-        }
-        slot.passed_below = first;
+        let Some(first) = slot.purge.advance(slot.stream.first_seq()) else { return };
         count_visits(slot.consumers.len());
         let mut to_record = Numbers::new();
         for (number, entry) in &mut slot.consumers {

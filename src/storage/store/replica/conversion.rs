@@ -52,7 +52,7 @@ impl Store {
         let ending = slot.end_of_transfer(EndingIds::All);
         assert!(slot.end_transfer(FIRST, &ending, &mut Unobserved).is_ok(), "{of:?} has its own messages");
         slot.draft.replace(Draft::without_limits(&slot.stream));
-        (slot.audience, slot.gathering, slot.matches, slot.purged_below, slot.passed_below) = Default::default();
+        (slot.audience, slot.gathering, slot.matches, slot.purge) = Default::default();
         let record = match &slot.replica {
             Some(replica) if slot.stream.config().is_memory() => records::creation(state, &replica.base),
             _ => records::conversion(state, &ending),

@@ -381,8 +381,7 @@ impl Replicator<'_> {
         replica.role = Role::Follower;
         slot.meta.clone_from(&replica.committed.meta);
         slot.draft.replace(Draft::without_limits(&slot.stream));
-        (slot.doubtful, slot.gathering, slot.matches) = Default::default();
-        (slot.purged_below, slot.passed_below) = (0, 0);
+        (slot.doubtful, slot.gathering, slot.matches, slot.purge) = Default::default();
     }
 
     /// If an entry is about to be written, the records that ride along in other groups share its frames and flushes.
