@@ -5,13 +5,15 @@
 //! links. They treat it as any copy of a request, and the answer comes back by its [address](crate::jetstream::reply_address).
 //! Publishes, pulls and deliveries stay in their part, as on nats-server.
 //!
-//! A copy too many does no harm ([`super::duplicates`]), so a request is bridged whenever that may be needed. One without an id never is.
+//! Remotes that are no path let none of these requests pass. Imports, and the moment in which a path opens, can still make a second copy,
+//! which [`super::duplicates`] drops. So a request without an id is never bridged.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::messages::{Hello, Message};
+use super::bridge_queues::BridgeFrame;
+use super::messages::Hello;
 use super::peers::Peers;
 use super::{Cluster, HomeReport, MetaContext, report};
 use crate::auth::AccountNo;
@@ -26,43 +28,16 @@ use crate::jetstream::reply_address;
 use crate::shard::routing::request_ids::RequestId;
 use crate::shard::service::{Outbox, Source};
 
-/// What an account may have in flight to one server. The meta group shares that link.
-const WINDOW_BYTES: usize = 64 << 10;
-/// Requests are refused while so much waits for that.
+/// Requests are refused while so much waits for a server.
 const REQUEST_QUEUE_BYTES: usize = 1 << 20;
 /// Large answers give way to a refusal while so much waits. At twice as much all are dropped.
 const ANSWER_QUEUE_BYTES: usize = 16 << 20;
 const LARGE_ANSWER_BYTES: usize = 16 << 10;
 
-/// The messages of one account for one server.
-#[derive(Debug, Default)]
-pub(super) struct BridgeQueue {
-    waiting: VecDeque<BridgeMessage>,
-    waiting_bytes: usize,
-    unconfirmed_bytes: usize,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum BridgeMessage {
-    Request {
-        account: String,
-        subject: Vec<u8>,
-        reply: Vec<u8>,
-        cluster: String,
-        headers: Vec<u8>,
-        payload: String,
-        id: RequestId,
-    },
-    /// Back to who has sent one of the others, which has counted for so much.
-    Received {
-        account: String,
-        bytes: usize,
-    },
-    Answer {
-        account: String,
-        reply: Vec<u8>,
-        answer: String,
-    },
+#[derive(Debug, Serialize, Deserialize)]
+enum BridgeMessage {
+    Request { subject: String, reply: Vec<u8>, cluster: String, headers: String, payload: String, id: RequestId },
+    Answer { reply: Vec<u8>, answer: String },
 }
 
 /// The servers of other parts that need a copy of a request.
@@ -112,44 +87,8 @@ pub(super) fn reply_at(peers: &Peers, other: ServerId, account: &str, reply: &[u
 }
 
 impl BridgeMessage {
-    fn bytes(&self) -> usize {
-        // Both sides count alike, whatever their versions.
-        128 + match self {
-            Self::Request { subject, reply, headers, payload, .. } => {
-                subject.len() + reply.len() + headers.len() + payload.len()
-            }
-            Self::Answer { reply, answer, .. } => reply.len() + answer.len(),
-            Self::Received { .. } => 0,
-        }
-    }
-}
-
-impl Peers {
-    fn queued_bytes(&self, to: ServerId, account: &str) -> usize {
-        self.member(to).and_then(|peer| peer.bridge_queues.get(account)).map_or(0, |queue| queue.waiting_bytes)
-    }
-
-    /// Adds a message to a queue, or takes confirmed bytes off it, and sends what the window allows.
-    fn advance_queue(
-        &mut self,
-        to: ServerId,
-        account: String,
-        new: Option<BridgeMessage>,
-        confirmed: usize,
-        out: &mut Outbox,
-    ) {
-        let mut queue = self.entry(to).bridge_queues.remove(&account).unwrap_or_default();
-        queue.unconfirmed_bytes = queue.unconfirmed_bytes.saturating_sub(confirmed);
-        queue.waiting_bytes += new.as_ref().map_or(0, BridgeMessage::bytes);
-        queue.waiting.extend(new);
-        while queue.unconfirmed_bytes < WINDOW_BYTES
-            && let Some(message) = queue.waiting.pop_front()
-        {
-            queue.waiting_bytes -= message.bytes();
-            queue.unconfirmed_bytes += message.bytes();
-            self.send(to, &Message::Bridge(message), out);
-        }
-        self.entry(to).bridge_queues.extend((queue.unconfirmed_bytes > 0).then_some((account, queue)));
+    fn encode(&self) -> String {
+        serde_json::to_string(self).expect("plain strings and numbers always serialise")
     }
 }
 
@@ -201,48 +140,37 @@ impl Cluster {
         all.retain(|id| self.peers.is_online(*id) && refusal(*id).is_none());
         let cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
         let cluster = cluster.unwrap_or(&context.server.membership.cluster_name);
-        for to in all {
-            let request = BridgeMessage::Request {
-                account: account.clone(),
-                subject: passed.subject.to_vec(),
-                reply: reply_address::by_way_of(self.peers.boot, passed.reply),
-                cluster: cluster.to_owned(),
-                headers: passed.headers.to_vec(),
-                payload: String::from_utf8_lossy(passed.payload).into_owned(),
-                id,
-            };
-            self.peers.advance_queue(to, account.clone(), Some(request), 0, context.out);
-        }
+        let [subject, headers, payload] =
+            [passed.subject, passed.headers, passed.payload].map(|text| String::from_utf8_lossy(text).into_owned());
+        let (reply, cluster) = (reply_address::by_way_of(self.peers.boot, passed.reply), cluster.to_owned());
+        let request = BridgeMessage::Request { subject, reply, cluster, headers, payload, id }.encode();
+        all.into_iter().for_each(|to| self.peers.enqueue(to, &account, request.clone(), context.out));
         Ok(())
     }
 
-    pub(super) fn take_bridged(&mut self, context: &mut MetaContext<'_>, from: ServerId, message: BridgeMessage) {
-        if let BridgeMessage::Request { account, .. } | BridgeMessage::Answer { account, .. } = &message {
-            let received = BridgeMessage::Received { account: account.clone(), bytes: message.bytes() };
-            self.peers.send(from, &Message::Bridge(received), context.out);
-        }
+    pub(super) fn take_bridged(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        from: ServerId,
+        name: &str,
+        frame: BridgeFrame,
+    ) {
+        let message = self.peers.take_frame(from, name, frame, context.out).filter(|_| self.peers.is_online(from));
+        let message = message.and_then(|message| serde_json::from_str(&message).ok());
+        let Some((account, message)) = context.server.accounts.number_of(name).zip(message) else { return };
         match message {
-            BridgeMessage::Request { account: name, subject, reply, cluster, headers, payload, id } => {
-                let call = Call::parse(&subject).filter(|_| self.peers.is_online(from));
-                let Some((account, call)) = context.server.accounts.number_of(&name).zip(call) else { return };
-                let key = call.at_home_of().map(|stream| place_key(&context.server.options, &name, stream.as_bytes()));
+            BridgeMessage::Request { subject, reply, cluster, headers, payload, id } => {
+                let [subject, cluster, headers, payload] =
+                    [&subject, &cluster, &headers, &payload].map(String::as_bytes);
+                let Some(call) = Call::parse(subject) else { return };
+                let key = call.at_home_of().map(|stream| place_key(&context.server.options, name, stream.as_bytes()));
                 let shard = key.map_or(CATALOG, |key| context.places.of_key(key).0);
-                let [subject, reply, cluster, payload] = [&subject, &reply, cluster.as_bytes(), payload.as_bytes()];
-                let (headers, id) = (&headers[..], Some(id.relayed(true)));
+                let (reply, id) = (&reply[..], Some(id.relayed(true)));
                 let request =
                     RelayMessage::Request(Passed { account, subject, reply, path: b"", cluster, headers, payload, id });
                 context.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
             }
-            BridgeMessage::Received { account, bytes } => {
-                self.peers.advance_queue(from, account, None, bytes, context.out);
-            }
-            BridgeMessage::Answer { account, reply, answer } => {
-                if let Some(account) =
-                    context.server.accounts.number_of(&account).filter(|_| self.peers.is_online(from))
-                {
-                    post(context.out, account, &reply, 0, answer.as_bytes());
-                }
-            }
+            BridgeMessage::Answer { reply, answer } => post(context.out, account, &reply, 0, answer.as_bytes()),
         }
     }
 
@@ -260,8 +188,7 @@ impl Cluster {
             }
             _ => answer,
         };
-        let answer = BridgeMessage::Answer { account: account.clone(), reply, answer };
-        self.peers.advance_queue(to, account, Some(answer), 0, context.out);
+        self.peers.enqueue(to, &account, BridgeMessage::Answer { reply, answer }.encode(), context.out);
     }
 
     /// Has the resolver find accounts that an edge has loaded. Without a remote, nothing else would.

@@ -1,7 +1,7 @@
 //! Keeps a server from carrying out a request twice that reaches it in several ways.
 //!
-//! A request that is [bridged](super::bridge) also travels in its own account. That may lead to the same server, as may imports on
-//! several sides, or two bridges. All copies have the same [id](crate::shard::routing::request_ids).
+//! Imports on several sides make copies of a request. So does the [bridge](super::bridge) while a path opens, if the servers of an edge differ in
+//! their remotes, and for a server without JetStream, whose requests all others bridge. All copies have the same [id](crate::shard::routing::request_ids).
 
 use super::Fingerprint;
 use super::expiring::Expiring;

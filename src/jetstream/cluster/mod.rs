@@ -31,7 +31,7 @@
 //! | `handovers.rs`, `pulls.rs`, `failovers.rs` | clients and their pull requests wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs`, `oversized.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs`, `held_deletions.rs` | who answers a request that no home here does |
-//! | `bridge.rs`, `duplicates.rs` | requests that may not reach all servers in their own account |
+//! | `bridge.rs`, `bridge_queues.rs`, `duplicates.rs` | requests that may not reach all servers in their own account |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
 //! | `requesters.rs`, `update_barriers.rs`, `expiring.rs` | what is matched with a request: the client for its audit, the barrier of an update |
 
@@ -39,6 +39,7 @@ mod alternates;
 mod assignment;
 mod balance;
 mod bridge;
+mod bridge_queues;
 mod calendar;
 mod claims;
 mod confirmation;
@@ -568,7 +569,7 @@ impl Cluster {
                     self.pulls.update(context, &self.directory, from, changes);
                 }
             }
-            Message::Bridge(message) => self.take_bridged(context, from, message),
+            Message::Bridge(account, frame) => self.take_bridged(context, from, &account, frame),
             _ if !self.peers.is_online(from) => {}
             Message::Requester { request, client } => self.requests.requesters.learn(context, request, client),
             Message::LeftPulls(left) => self.pulls.take_left(context, &self.directory, &self.peers, from, left),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::Assignment;
-use super::bridge::BridgeQueue;
+use super::bridge_queues::BridgeQueue;
 use super::founding::Standing;
 use super::messages::{Hello, Message, Pieces};
 use crate::base::server_id::ServerId;
