@@ -499,6 +499,7 @@ impl Gateways {
             is_configured: *is_outbound && self.is_explicit(&theirs.gateway),
             headers: theirs.headers && own.headers,
             traces: theirs.headers && theirs.proto >= super::documents::PROTOCOL,
+            takes_request_ids: theirs.has_purposes,
             imports: Vec::new(),
             exports: Vec::from_iter(kept_here),
             compression: "",

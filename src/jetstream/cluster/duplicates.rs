@@ -32,7 +32,7 @@ impl RecentRequests {
     ) -> bool {
         // Imports and gateways give each copy another reply subject, and the bridge replaces what is no UTF-8 in its payload.
         let by_id = |id: RequestId| {
-            Fingerprint::of_content(server, Passed { reply: &id.name(), path: b"", payload: b"", ..request })
+            Fingerprint::of_content(server, Passed { reply: &id.bytes(), path: b"", payload: b"", ..request })
         };
         let Some(fingerprint) = request.id.and_then(by_id) else { return false };
         let recent = if call.is_change() { &mut self.changes } else { &mut self.reads };

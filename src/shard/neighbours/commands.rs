@@ -194,9 +194,12 @@ impl Shard {
         let message =
             Message { subject, to, reply_bytes: reply.len(), header_bytes: routed.header_bytes, argument_bytes, tail };
         self.router.neighbours.pulls.count(descriptor.address.id(), account, &message);
-        let request = routed.queues.first().and_then(|name| RequestId::named(name));
+        let (request, queues) = if descriptor.settings.takes_request_ids {
+            RequestId::split(&routed.queues)
+        } else {
+            (None, &routed.queues[..])
+        };
         self.local.neighbour(slot).request_heard = request.map(|id| id.relayed(descriptor.relays_requests()));
-        let queues = &routed.queues[usize::from(request.is_some())..];
         let mut provenance = Provenance {
             queues: Some(queues),
             reply_prefix,

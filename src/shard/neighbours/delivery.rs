@@ -4,6 +4,7 @@
 //! belongs to another shard, the message goes there in a ring item whose list of names is an *itinerary*: the origin,
 //! the prefix of the reply subject, and then each connection's [`Address`] followed by its groups.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -97,7 +98,7 @@ impl Router {
         let Provenance { origin, reply_prefix, .. } = *provenance;
         let mut recipients = recipients.peekable();
         let has_any = recipients.peek().is_some();
-        let request = publisher.request.map(RequestId::name);
+        let request = OnceCell::new();
         let mut itineraries: SmallVec<[(SiblingPos, Names<'_>); 2]> = SmallVec::new();
         let mut queues = Names::new();
         while let Some((descriptor, queue)) = recipients.next() {
@@ -110,8 +111,9 @@ impl Router {
             if provenance.is_for_groups_only {
                 queues.push(GROUPS_ONLY);
             }
-            if let Some(request) = request.as_ref().filter(|_| descriptor.takes_request_ids()) {
-                queues.insert(0, request);
+            let names_request = publisher.request.is_some() || RequestId::split(&queues).1.len() < queues.len();
+            if names_request && descriptor.settings.takes_request_ids {
+                queues.insert(0, request.get_or_init(|| RequestId::name(publisher.request)));
             }
             if let Some(pos) = self.siblings.find(descriptor.shard) {
                 let open = itineraries.iter().position(|(of, names)| *of == pos && names.len() < NAMES_MAX);

@@ -98,16 +98,6 @@ impl NeighbourDescriptor {
         matches!(&self.settings.role, Role::Leafnode(leaf) if leaf.shares_jetstream)
     }
 
-    /// Whether the other server is to be told [`request_ids`](crate::shard::routing::request_ids).
-    pub(crate) fn takes_request_ids(&self) -> bool {
-        match &self.settings.role {
-            Role::Route(route) => route.has_purposes,
-            Role::OutboundGateway { has_purposes, .. } => *has_purposes,
-            Role::InboundGateway { .. } => false,
-            Role::Leafnode(leaf) => leaf.takes_request_ids,
-        }
-    }
-
     /// Whether the requests from there are known to be [relayed](crate::shard::routing::request_ids::RequestId::is_relayed).
     pub(crate) fn relays_requests(&self) -> bool {
         matches!(&self.settings.role, Role::Route(route) if route.has_streams)

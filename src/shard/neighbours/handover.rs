@@ -46,6 +46,8 @@ pub(crate) struct LinkSettings {
     pub(crate) headers: bool,
     /// It traces messages, and does not deliver those that are only traced.
     pub(crate) traces: bool,
+    /// The other server knows [`request_ids`](crate::shard::routing::request_ids).
+    pub(crate) takes_request_ids: bool,
     /// Subjects whose messages may come from there: those that all of the rules allow.
     pub(crate) imports: Vec<SubjectRules>,
     /// Subjects whose messages may go there, likewise.
@@ -130,8 +132,6 @@ pub(crate) struct LeafSettings {
     pub(crate) is_isolated: bool,
     /// Both servers belong to one JetStream, whose requests cross here.
     pub(crate) shares_jetstream: bool,
-    /// The other server knows [`request_ids`](crate::shard::routing::request_ids).
-    pub(crate) takes_request_ids: bool,
     /// Who it has logged in as.
     pub(crate) user: Arc<UserInfo>,
     /// What its CONNECT has said; empty for one that was dialled.

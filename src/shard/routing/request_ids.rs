@@ -39,19 +39,30 @@ impl RequestId {
         NonZeroU64::new(self.0.get() & !RELAYED | u64::from(is_relayed)).map_or(self, Self)
     }
 
-    /// As other servers get it; the same for all copies.
-    pub(crate) fn name(self) -> [u8; NAME_BYTES] {
+    /// The same for all copies.
+    pub(crate) fn bytes(self) -> [u8; 8] {
+        self.relayed(false).0.get().to_be_bytes()
+    }
+
+    /// The name that stands for an id, or for the lack of one.
+    pub(crate) fn name(id: Option<Self>) -> [u8; NAME_BYTES] {
         let mut name = [0; NAME_BYTES];
         let (prefix, digits) = name.split_at_mut(PREFIX.len());
         prefix.copy_from_slice(PREFIX);
-        HEXLOWER.encode_mut(&self.relayed(false).0.get().to_be_bytes(), digits);
+        HEXLOWER.encode_mut(&id.map_or([0; 8], Self::bytes), digits);
         name
     }
 
-    /// `None` for the name of a queue group.
-    pub(crate) fn named(name: &[u8]) -> Option<Self> {
-        let digits = name.strip_prefix(PREFIX).filter(|_| name.len() == NAME_BYTES)?;
-        u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok().and_then(NonZeroU64::new).map(Self)
+    /// Takes that name off the queue groups of a message. If it has no id and its first group looks like one, the sender has named the lack.
+    pub(crate) fn split<'a, 'b>(queues: &'a [&'b [u8]]) -> (Option<Self>, &'a [&'b [u8]]) {
+        let number = |name: &[u8]| {
+            let digits = name.strip_prefix(PREFIX).filter(|_| name.len() == NAME_BYTES)?;
+            u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
+        };
+        match queues.first().and_then(|name| number(name)) {
+            Some(number) => (NonZeroU64::new(number).map(Self), &queues[1..]),
+            None => (None, queues),
+        }
     }
 }
 
@@ -85,9 +96,12 @@ mod tests {
     fn an_id_is_told_from_a_queue_group_and_is_the_same_for_all_copies() {
         let id = RequestId::random();
         assert!(!id.is_relayed() && id.relayed(true).is_relayed());
-        assert_eq!(RequestId::named(&id.relayed(true).name()), Some(id));
-        for group in ["workers", "_request_", "_request_1", "_request_0000000000000000", "_request_000000000000000g"] {
-            assert_eq!(RequestId::named(group.as_bytes()), None, "{group}");
+        for told in [Some(id.relayed(true)), None] {
+            let (name, group) = (RequestId::name(told), RequestId::name(Some(RequestId::random())));
+            assert_eq!(RequestId::split(&[&name, &group]), (told.map(|_| id), &[&group[..]][..]));
+        }
+        for group in ["workers", "_request_", "_request_1", "_request_000000000000000g"].map(str::as_bytes) {
+            assert_eq!(RequestId::split(&[group]), (None, &[group][..]));
         }
     }
 }

@@ -109,7 +109,6 @@ impl Layout {
                 cluster: self.nodes[there].cluster.clone(),
                 is_spoke: here == spoke,
                 shares_jetstream: false,
-                takes_request_ids: true,
                 is_isolated: false,
                 user: Default::default(),
                 max_payload: None,

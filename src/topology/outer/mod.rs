@@ -189,6 +189,7 @@ impl Bridge {
             is_configured: true,
             headers: false,
             traces: false,
+            takes_request_ids: false,
             imports: Vec::new(),
             exports: Vec::new(),
             compression: "off",

@@ -362,6 +362,7 @@ impl Routes {
             is_configured: self.is_configured(&theirs.server_id),
             headers: theirs.headers && settings.info.headers,
             traces: theirs.headers && theirs.proto >= crate::topology::documents::PROTOCOL,
+            takes_request_ids: theirs.has_purposes,
             imports: rules(&cluster.permissions.publish, &theirs.export),
             exports: rules(&cluster.permissions.subscribe, &theirs.import),
             compression: basis.compression.name(),

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 
-use super::{create, servers_of};
+use super::{MOMENT, create, servers_of};
 use crate::support::cluster::{ATTEMPT, Caller, Cluster, ELECTION};
 use crate::support::{free_port, skip_on_peer, wait_until};
 
@@ -155,6 +155,17 @@ fn a_leafnode_without_jetstream_has_remotes_to_the_hub_and_to_an_edge() {
     cluster.settings(4).top += "\ndefault_js_domain { A: one }";
     let cluster = start(cluster, 5, &[1, 3]);
     [1, 3].into_iter().for_each(|home| assert_each_runs_once(&cluster, (4, "A"), home, ""));
+}
+
+#[test]
+fn a_queue_group_is_named_like_the_id_of_a_request() {
+    let cluster = start(layout(&[], &[]), HUB, &[]);
+    let (mut publisher, mut member) = (cluster.caller(0), cluster[1].client());
+    member.send("SUB jobs _request_0123456789abcdef 1\r\n");
+    wait_until("the member gets a job", ELECTION, || {
+        publisher.send("jobs", &[], "");
+        member.next_msg_within(MOMENT).is_some()
+    });
 }
 
 #[test]
