@@ -292,8 +292,10 @@ impl Shard {
         if is_answer {
             self.forward_answer(io, transit);
         } else if let Some(mapped) = mapped {
-            let provenance =
-                Provenance { queues: provenance.queues.filter(|queues| !queues.is_empty()), ..*provenance };
+            let queues = provenance.queues.filter(|queues| !queues.is_empty());
+            // The server before this one may lack the mapping.
+            let shares_jetstream = provenance.shares_jetstream && is_for_all_servers(subject);
+            let provenance = Provenance { queues, shares_jetstream, ..*provenance };
             let message = &message.redirected(&mapped);
             self.publish_from(io, Transit { message, provenance: &provenance, ..transit });
         } else {

@@ -9,6 +9,7 @@ use super::{MOMENT, create, servers_of};
 use crate::support::cluster::{ATTEMPT, Caller, Cluster, ELECTION};
 use crate::support::{free_port, skip_on_peer, wait_until};
 
+const API: &str = "$JS.API";
 const HUB: usize = 3;
 const MAX_PAYLOAD: usize = 4096;
 const ROUNDS: u64 = 40;
@@ -18,16 +19,17 @@ type Remotes<'a> = &'a [(usize, &'a str, &'a str)];
 
 const SYSTEM: (usize, &str, &str) = (0, "SYS", "");
 
-/// With `imports`, account `B` has the API of `A` as `B.>`, and `C` has that as `C.>`.
+/// With `imports`, account `B` has the API of `A` as `B.>`, and `C` has that as `C.>`. `A` then maps `A.>` to it.
 fn accounts(imports: bool) -> String {
     let import = |from: &str, subject: &str, to: &str| {
         let import = format!(r#"{{service: {{account: {from}, subject: "{subject}.>"}}, to: "{to}.>"}}"#);
         import.repeat(imports.into())
     };
     let (of_b, of_c) = (import("A", "$JS.API", "B"), import("B", "B", "C"));
+    let mapping = r#""A.>": "$JS.API.>""#.repeat(imports.into());
     format!(
         r#"accounts {{
-          A {{ jetstream: enabled, users: [{{user: A, password: x}}], exports: [{{service: "$JS.API.>"}}] }}
+          A {{ jetstream: enabled, users: [{{user: A, password: x}}], exports: [{{service: "$JS.API.>"}}], mappings: {{{mapping}}} }}
           B {{ users: [{{user: B, password: x}}], imports: [{of_b}], exports: [{{service: "B.>"}}] }}
           C {{ users: [{{user: C, password: x}}], imports: [{of_c}] }}
           SYS {{ users: [{{user: SYS, password: x}}] }}
@@ -73,11 +75,11 @@ fn start(mut cluster: Cluster, servers: usize, homes: &[usize]) -> Cluster {
     cluster
 }
 
-/// A client of the account on that server purges the stream at `home`, with equal requests of this body.
-fn assert_each_runs_once(cluster: &Cluster, (server, account): (usize, &str), home: usize, body: &str) {
+/// A client of that server purges the stream at `home`, with equal requests of this body. It is of the account that has the `prefix`.
+fn assert_each_runs_once(cluster: &Cluster, (server, prefix): (usize, &str), home: usize, body: &str) {
+    let account = if prefix == API { "A" } else { prefix };
     let login = json!({"verbose": false, "headers": true, "no_responders": true, "user": account, "pass": "x"});
     let mut caller = Caller::new(cluster[server].connect().login(&login));
-    let prefix = if account == "A" { "$JS.API" } else { account };
     let (purge, inbox) = (format!("{prefix}.STREAM.PURGE.n{home}"), format!("purged.{server}.{home}"));
     caller.client.subscribe(&inbox, "1");
     wait_until("the stream answers", ELECTION, || {
@@ -94,11 +96,11 @@ fn assert_each_runs_once(cluster: &Cluster, (server, account): (usize, &str), ho
     assert_eq!(runs() - before, ROUNDS, "from {account} on n{server} to n{home}");
 }
 
-fn assert_all_reach_all(cluster: Cluster, servers: usize, account: &str, clients: &[usize], body: &str) {
+fn assert_all_reach_all(cluster: Cluster, servers: usize, prefix: &str, clients: &[usize], body: &str) {
     let homes = Vec::from_iter([1].into_iter().chain(HUB..servers));
     let cluster = start(cluster, servers, &homes);
     for &server in clients {
-        homes.iter().for_each(|home| assert_each_runs_once(&cluster, (server, account), *home, body));
+        homes.iter().for_each(|home| assert_each_runs_once(&cluster, (server, prefix), *home, body));
     }
 }
 
@@ -109,18 +111,18 @@ fn triangle() -> Cluster {
 
 #[test]
 fn an_edge_has_remotes_to_the_hub_and_to_another_edge() {
-    assert_all_reach_all(triangle(), 5, "A", &[0, 2, 3, 4], "");
+    assert_all_reach_all(triangle(), 5, API, &[0, 2, 3, 4], "");
 }
 
 #[test]
 fn an_edge_has_its_only_remote_to_another_edge() {
-    assert_all_reach_all(layout(&[&[SYSTEM], &[SYSTEM, (3, "A", "")]], &[]), 5, "A", &[2, 3, 4], "");
+    assert_all_reach_all(layout(&[&[SYSTEM], &[SYSTEM, (3, "A", "")]], &[]), 5, API, &[2, 3, 4], "");
 }
 
 #[test]
 fn a_request_is_as_large_as_a_message_may_be() {
     let body = format!("{{{}}}", " ".repeat(MAX_PAYLOAD - 2));
-    assert_all_reach_all(triangle(), 5, "A", &[2, 3, 4], &body);
+    assert_all_reach_all(triangle(), 5, API, &[2, 3, 4], &body);
 }
 
 #[test]
@@ -128,21 +130,21 @@ fn a_server_of_the_hub_has_no_jetstream() {
     for server in [0, 2] {
         let mut cluster = triangle();
         cluster.settings(server).jetstream = None;
-        assert_all_reach_all(cluster, 5, "A", &[server, 3, 4], "");
+        assert_all_reach_all(cluster, 5, API, &[server, 3, 4], "");
     }
 }
 
 #[test]
 fn an_edge_is_behind_another_one_that_has_no_remote() {
     let cluster = layout(&[&[SYSTEM], &[(3, "SYS", ""), (3, "A", "")]], &[]);
-    assert_all_reach_all(cluster, 5, "A", &[2, 3, 4], "");
+    assert_all_reach_all(cluster, 5, API, &[2, 3, 4], "");
 }
 
 #[test]
 fn a_remote_is_refused_or_lets_no_requests_pass() {
     let denied = (0, "A", r#"deny_imports: ["$JS.API.STREAM.>"], deny_exports: ["$JS.>"]"#);
     let refused = (0, "A", "tls { insecure: true }");
-    assert_all_reach_all(layout(&[&[SYSTEM, denied], &[SYSTEM, refused]], &[]), 5, "A", &[2, 3, 4], "");
+    assert_all_reach_all(layout(&[&[SYSTEM, denied], &[SYSTEM, refused]], &[]), 5, API, &[2, 3, 4], "");
 }
 
 #[test]
@@ -154,7 +156,7 @@ fn a_leafnode_without_jetstream_has_remotes_to_the_hub_and_to_an_edge() {
     cluster.settings(4).jetstream = None;
     cluster.settings(4).top += "\ndefault_js_domain { A: one }";
     let cluster = start(cluster, 5, &[1, 3]);
-    [1, 3].into_iter().for_each(|home| assert_each_runs_once(&cluster, (4, "A"), home, ""));
+    [1, 3].into_iter().for_each(|home| assert_each_runs_once(&cluster, (4, API), home, ""));
 }
 
 #[test]
@@ -178,6 +180,12 @@ fn all_servers_have_a_chain_of_imports() {
 fn only_the_hub_has_the_import() {
     let cluster = layout(&[&[SYSTEM, (0, "B", "")], &[SYSTEM]], &[0, 1, 2]);
     assert_all_reach_all(cluster, 5, "B", &[2, 3], "");
+}
+
+#[test]
+fn only_the_hub_has_the_mapping() {
+    let cluster = layout(&[&[SYSTEM, (0, "A", "")], &[SYSTEM]], &[0, 1, 2]);
+    assert_all_reach_all(cluster, 5, "A", &[2, 3], "");
 }
 
 #[test]
