@@ -10,6 +10,7 @@ use super::api::subjects::{ACCOUNT_INFO, ACK, API, FLOW_CONTROL};
 use super::cluster::Mode;
 use crate::auth::AccountNo;
 use crate::base::server_id::name_hash;
+use crate::shard::service::purpose::CALLS_OF_ALL;
 use crate::shard::service::{Outbox, Subscription};
 
 /// Tags of subscriptions, and flows, are not below this: NATS Streaming has the others.
@@ -24,23 +25,6 @@ pub(super) const OF_LEADER: u64 = 1 << 63;
 
 /// Subjects that clients publish to under the name of a domain, too.
 pub(super) const BUCKETS: [&[u8]; 2] = [b"$KV.", b"$OBJ."];
-
-/// The requests that every server of a cluster takes.
-const CALLS_OF_ALL: [&str; 13] = [
-    "INFO",
-    "STREAM.>",
-    "CONSUMER.CREATE.>",
-    "CONSUMER.DELETE.>",
-    "CONSUMER.DURABLE.>",
-    "CONSUMER.INFO.>",
-    "CONSUMER.LEADER.>",
-    "CONSUMER.LIST.>",
-    "CONSUMER.NAMES.>",
-    "CONSUMER.PAUSE.>",
-    "CONSUMER.PEER.>",
-    "CONSUMER.RESET.>",
-    "CONSUMER.UNPIN.>",
-];
 
 /// A subject with wildcards, and the tag of the subscription to it.
 pub(super) type Pattern = (u64, Vec<u8>);

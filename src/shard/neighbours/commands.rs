@@ -204,10 +204,6 @@ impl Shard {
             queues: Some(queues),
             reply_prefix,
             is_for_groups_only: queues.contains(&GROUPS_ONLY),
-            // Another hub gets it over the bridge. This copy could come first, and its answer would have no way back.
-            skips_hubs: descriptor.side == Side::Hub
-                && descriptor.shares_jetstream()
-                && is_for_all_servers(routed.subject),
             ..provenance_of(&descriptor)
         };
         if !routed.origin.is_empty() {

@@ -114,6 +114,23 @@ impl ApiSubject {
     }
 }
 
+/// The requests that every server of a JetStream takes, behind the prefix of its API.
+pub(crate) const CALLS_OF_ALL: [&str; 13] = [
+    "INFO",
+    "STREAM.>",
+    "CONSUMER.CREATE.>",
+    "CONSUMER.DELETE.>",
+    "CONSUMER.DURABLE.>",
+    "CONSUMER.INFO.>",
+    "CONSUMER.LEADER.>",
+    "CONSUMER.LIST.>",
+    "CONSUMER.NAMES.>",
+    "CONSUMER.PAUSE.>",
+    "CONSUMER.PEER.>",
+    "CONSUMER.RESET.>",
+    "CONSUMER.UNPIN.>",
+];
+
 /// What follows the prefix of JetStream's API in a subject, with or without a domain.
 #[inline]
 fn jetstream_call(subject: &[u8]) -> Option<&[u8]> {

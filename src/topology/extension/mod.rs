@@ -62,8 +62,6 @@ pub(super) struct Terms {
     pub(super) jetstream: Option<JetStreamId>,
     /// Servers are missing that may have one.
     pub(super) is_undecided: bool,
-    /// It extends a further hub.
-    pub(super) is_edge: bool,
     pub(super) crossing: Crossing,
 }
 
@@ -72,6 +70,11 @@ pub(super) struct Terms {
 pub(super) struct Crossing {
     pub(super) tunnels: bool,
     pub(super) requests: bool,
+    /// The hub is itself an edge.
+    pub(super) is_indirect: bool,
+    /// The cluster of this leafnode has JetStream, which can bridge requests. Only the leafnode knows.
+    #[serde(skip)]
+    pub(super) has_bridge: bool,
 }
 
 /// What a server says of itself before a tunnel.
@@ -154,15 +157,17 @@ impl Extension {
     pub(super) fn follow_hub(&self, remote: &Remote, terms: &Terms) -> Crossing {
         let options = &self.node.settings().options;
         let borrowed = terms.jetstream.clone().filter(|hub| Some(&*hub.domain) == options.borrowed_domain());
-        let own = JetStreamId::of(&self.node).or(borrowed.clone());
+        let own = JetStreamId::of(&self.node);
+        let (has_bridge, own) = (own.is_some(), own.or(borrowed.clone()));
         let knows_store = options.jetstream.is_none() || self.node.overview().admission.is_some();
         let Some(own) = own.filter(|_| knows_store && !terms.is_undecided && !self.is_refused()) else {
             return Crossing::default();
         };
         let is_same = terms.jetstream.as_ref().is_some_and(|hub| hub.is_same(&own));
         let requests = terms.crossing.requests && is_same;
+        let crossing = Crossing { tunnels: false, requests, has_bridge, ..terms.crossing };
         if !options.extending_remotes().any(|it| it.connects_as(remote)) {
-            return Crossing { tunnels: false, requests };
+            return crossing;
         }
         if self.borrowed.replace(borrowed.clone()) != borrowed {
             self.hub_answered.notify_one();
@@ -185,7 +190,7 @@ impl Extension {
             hubs.push((remote.clone(), tunnels));
             self.hub_answered.notify_one();
         }
-        Crossing { tunnels, requests }
+        Crossing { tunnels, ..crossing }
     }
 
     /// Takes whether all requests of a remote's account now pass between this server and the hub itself.

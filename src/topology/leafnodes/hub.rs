@@ -216,13 +216,13 @@ impl Hub {
         let is_same_account = account.is_system || *account.name == *remote_account;
         let requests = is_same_account && overview.edges.contains(&peer.server_id);
         let is_permitted = [&peer.permitted.imports, &peer.permitted.exports].into_iter().all(allows_tunnels);
-        peer.crossing = Crossing { tunnels: account.is_system && is_permitted && jetstream.is_some(), requests };
+        let tunnels = account.is_system && is_permitted && jetstream.is_some();
+        peer.crossing = Crossing { tunnels, requests, is_indirect: overview.roster.extends_hub, has_bridge: false };
         let lacks_servers =
             settings.options.routing().is_some() && (overview.awaits_routes || !overview.has_had_members);
         let has_had_jetstream = !overview.clustered_domains.is_empty();
         Some(Terms {
             is_undecided: jetstream.is_none() && (lacks_servers || has_had_jetstream),
-            is_edge: overview.roster.extends_hub,
             jetstream,
             crossing: peer.crossing,
         })

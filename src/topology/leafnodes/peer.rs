@@ -6,10 +6,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use crate::auth::{AccountNo, UserInfo, UserLimits};
-use crate::base::subject::{is_subset, overlaps};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::config::leafnodes::domains::CLIENT_SUBJECTS;
 use crate::shard::neighbours::handover::{Event, Instruction, LeafSettings, LinkSettings, Role};
+use crate::shard::service::purpose::CALLS_OF_ALL;
 use crate::topology::documents::Info;
 use crate::topology::extension::Crossing;
 use crate::topology::greeting::Greeting;
@@ -89,18 +89,18 @@ impl Peer {
         Joined { peer: self, events, label, tls, node: node.clone(), adopted, link_settings }
     }
 
-    /// Whether no rule keeps any request to JetStream from crossing, in either direction.
-    pub(super) fn passes_all_requests(&self) -> bool {
-        let of_domain = (!self.domain.is_empty()).then(|| format!("$JS.{}.API.>", self.domain));
-        let passes = |requests: &str| {
-            let covers = |it: &SubjectRule| it.queue.is_none() && is_subset(requests.as_bytes(), it.subject.as_bytes());
-            let permitted = [&self.permitted.imports, &self.permitted.exports];
-            let denied = permitted.iter().flat_map(|rules| &rules.deny).map(|rule| &rule.subject);
-            let mut denied = denied.chain(&self.denied.imports).chain(&self.denied.exports);
-            permitted.iter().all(|rules| rules.allow.as_ref().is_none_or(|allowed| allowed.iter().any(covers)))
-                && !denied.any(|subject| overlaps(subject.as_bytes(), requests.as_bytes()))
-        };
-        self.crossing.requests && self.is_spoke && passes("$JS.API.>") && of_domain.as_deref().is_none_or(passes)
+    /// Whether all requests to JetStream pass between this edge and the hub itself, and their answers, which may have any subject.
+    pub(super) fn is_path(&self) -> bool {
+        let is_free = self.permitted == Flows::default() && self.denied == Flows::default();
+        self.crossing.requests && !self.crossing.is_indirect && self.is_spoke && is_free
+    }
+
+    /// The requests that are bridged instead. A second copy could be held up here, and run long after the answer to the first.
+    fn bridged_subjects(&self) -> Vec<String> {
+        let is_bridged = self.crossing.requests && self.crossing.has_bridge && !self.is_path();
+        let of_domain = (!self.domain.is_empty()).then(|| format!("$JS.{}.API", self.domain));
+        let prefixes = of_domain.into_iter().chain(["$JS.API".to_owned()]).filter(|_| is_bridged);
+        prefixes.flat_map(|prefix| CALLS_OF_ALL.map(|call| format!("{prefix}.{call}"))).collect()
     }
 
     fn link_settings(&self, settings: &Settings) -> LinkSettings {
@@ -111,9 +111,13 @@ impl Peer {
         if self.account == AccountNo::DEFAULT {
             streams.exports.extend(services::streaming_subjects(&Info::of(settings)));
         }
+        let bridged = self.bridged_subjects();
         let rules = |permitted: &SubjectRules, denied: &[String], streams: &[String]| {
-            let deny =
-                denied.iter().chain(streams).map(|subject| SubjectRule { subject: subject.clone(), queue: None });
+            let deny = denied
+                .iter()
+                .chain(streams)
+                .chain(&bridged)
+                .map(|subject| SubjectRule { subject: subject.clone(), queue: None });
             vec![permitted.clone(), SubjectRules { allow: None, deny: deny.collect() }]
         };
         LinkSettings {

@@ -234,7 +234,7 @@ impl Keeper {
                 // As after a reload, which may have removed the account meanwhile.
                 reloads.mark_changed();
             }
-            self.leafnodes.extension.set_path(&self.remote, !self.terms.is_edge && joined.peer.passes_all_requests());
+            self.leafnodes.extension.set_path(&self.remote, joined.peer.is_path());
             let event = tokio::select! {
                 event = joined.events.recv() => event,
                 Ok(()) = changes.changed() => continue,

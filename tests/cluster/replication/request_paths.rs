@@ -147,6 +147,13 @@ fn a_remote_is_refused_or_lets_no_requests_pass() {
     assert_all_reach_all(layout(&[&[SYSTEM, denied], &[SYSTEM, refused]], &[]), 5, API, &[2, 3, 4], "");
 }
 
+/// A second copy would often come first, and get no answer.
+#[test]
+fn a_remote_lets_requests_pass_but_not_their_answers() {
+    let denied = (0, "A", r#"deny_imports: ["purged.>"], deny_exports: ["purged.>"]"#);
+    assert_all_reach_all(layout(&[&[SYSTEM, denied], &[SYSTEM, (0, "A", "")]], &[]), 5, API, &[2, 3, 4], "");
+}
+
 #[test]
 fn a_leafnode_without_jetstream_has_remotes_to_the_hub_and_to_an_edge() {
     let mut cluster = layout(&[&[SYSTEM], &[(0, "A", ""), (3, "A", "")]], &[]);
