@@ -682,6 +682,24 @@ KNOWN = [
         r"/ack_floor/stream_seq$",
         lambda case: case.reference > case.leat and case.now.has_header("Nats-Rollup") and case.may_have_given_up(),
     ),
+    Known(
+        "which a reset then skips",
+        r"/delivered/stream_seq$",
+        lambda case: (
+            case.step.verb == "CONSUMER.RESET"
+            and not case.step.body
+            and case.reference > case.leat
+            and (case.after("STREAM.MSG.DELETE") or case.after_purge())
+        ),
+    ),
+    Known(
+        "leaves `first_seq` on a purged message",
+        r"/first_seq$",
+        lambda case: (
+            (case.step.verb, case.retention) == ("STREAM.PURGE", "interest")
+            and case.reference < case.step.body.get("seq", 0) < case.leat
+        ),
+    ),
 ]
 
 
