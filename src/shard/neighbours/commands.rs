@@ -288,10 +288,13 @@ impl Shard {
         if is_answer {
             self.forward_answer(io, transit);
         } else if let Some(mapped) = mapped {
-            let queues = provenance.queues.filter(|queues| !queues.is_empty());
-            // The server before this one may lack the mapping.
-            let shares_jetstream = provenance.shares_jetstream && is_for_all_servers(subject);
-            let provenance = Provenance { queues, shares_jetstream, ..*provenance };
+            let is_of_edge = provenance.from == Side::Spoke && provenance.shares_jetstream;
+            let provenance = if is_of_edge && is_for_all_servers(&mapped) && !is_for_all_servers(subject) {
+                // The request begins here. The edge has not had it, and may have its stream.
+                Provenance { reply_prefix: provenance.reply_prefix, ..Provenance::OWN }
+            } else {
+                Provenance { queues: provenance.queues.filter(|queues| !queues.is_empty()), ..*provenance }
+            };
             let message = &message.redirected(&mapped);
             self.publish_from(io, Transit { message, provenance: &provenance, ..transit });
         } else {

@@ -196,6 +196,13 @@ fn only_the_hub_has_the_mapping() {
 }
 
 #[test]
+fn only_the_edges_have_the_mapping() {
+    let edge = &[SYSTEM, (0, "A", "")];
+    let cluster = start(layout(&[edge, edge], &[3, 4]), 5, &[3]);
+    assert_each_runs_once(&cluster, (2, "A"), 3, "");
+}
+
+#[test]
 fn only_an_edge_has_the_import() {
     let cluster = layout(&[&[SYSTEM, (0, "B", "")], &[SYSTEM, (0, "A", "")]], &[3]);
     assert_all_reach_all(cluster, 5, "B", &[2, 3], "");
