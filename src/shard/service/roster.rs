@@ -21,7 +21,7 @@ pub struct Roster {
     pub may_be_seed: bool,
     /// It joins the JetStream of its hub, whose servers are not among the peers.
     pub extends_hub: bool,
-    /// The accounts in which all requests to JetStream and their answers now pass between this edge and the hub itself.
+    /// The accounts whose own remote now carries their requests to JetStream between this edge and its hub.
     pub paths: BTreeSet<String>,
     /// Those to which there is a route, a gateway or a link now, ordered by id, without this server. The link follows.
     pub peers: Vec<Peer>,

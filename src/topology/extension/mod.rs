@@ -72,7 +72,7 @@ pub(super) struct Crossing {
     pub(super) requests: bool,
     /// The hub is itself an edge.
     pub(super) is_indirect: bool,
-    /// The cluster of this leafnode has JetStream, which can bridge requests. Only the leafnode knows.
+    /// The account has JetStream in the cluster of this leafnode, which can then bridge its requests. Only the leafnode knows.
     #[serde(skip)]
     pub(super) has_bridge: bool,
 }
@@ -155,10 +155,13 @@ impl Extension {
 
     /// Takes what the hub of a remote has said, and returns what may cross there.
     pub(super) fn follow_hub(&self, remote: &Remote, terms: &Terms) -> Crossing {
-        let options = &self.node.settings().options;
+        let settings = self.node.settings();
+        let (options, access) = (&settings.options, &settings.access);
         let borrowed = terms.jetstream.clone().filter(|hub| Some(&*hub.domain) == options.borrowed_domain());
         let own = JetStreamId::of(&self.node);
-        let (has_bridge, own) = (own.is_some(), own.or(borrowed.clone()));
+        let account = access.account_named(remote.account.as_bytes());
+        let has_bridge = own.is_some() && account.is_some_and(|account| access.account(account).storage.is_some());
+        let own = own.or(borrowed.clone());
         let knows_store = options.jetstream.is_none() || self.node.overview().admission.is_some();
         let Some(own) = own.filter(|_| knows_store && !terms.is_undecided && !self.is_refused()) else {
             return Crossing::default();
@@ -193,7 +196,7 @@ impl Extension {
         Crossing { tunnels, ..crossing }
     }
 
-    /// Takes whether all requests of a remote's account now pass between this server and the hub itself.
+    /// Takes whether a remote now carries the requests of its account.
     pub(super) fn set_path(&self, remote: &Remote, is_open: bool) {
         let mut paths = self.paths.borrow_mut();
         match paths.iter().position(|known| known.connects_as(remote)) {

@@ -89,10 +89,12 @@ impl Peer {
         Joined { peer: self, events, label, tls, node: node.clone(), adopted, link_settings }
     }
 
-    /// Whether all requests to JetStream pass between this edge and the hub itself, and their answers, which may have any subject.
+    /// Whether the requests of the account to JetStream take this connection. Where they can be bridged instead, it has to lead to
+    /// the hub itself, and to pass all of them and their answers, which may have any subject.
     pub(super) fn is_path(&self) -> bool {
+        let Crossing { requests, is_indirect, has_bridge, .. } = self.crossing;
         let is_free = self.permitted == Flows::default() && self.denied == Flows::default();
-        self.crossing.requests && !self.crossing.is_indirect && self.is_spoke && is_free
+        requests && self.is_spoke && (!has_bridge || is_free && !is_indirect)
     }
 
     /// The requests that are bridged instead. A second copy could be held up here, and run long after the answer to the first.

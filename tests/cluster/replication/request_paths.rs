@@ -155,6 +155,14 @@ fn a_remote_lets_requests_pass_but_not_their_answers() {
 }
 
 #[test]
+fn an_account_with_a_restricted_remote_has_jetstream_only_at_the_hub() {
+    let mut cluster = layout(&[&[SYSTEM, (0, "A", r#"deny_exports: ["secret"]"#)]], &[]);
+    let top = &mut cluster.settings(3).top;
+    *top = top.replace("jetstream: enabled,", "");
+    assert_each_runs_once(&start(cluster, 4, &[1]), (3, API), 1, "");
+}
+
+#[test]
 fn a_leafnode_without_jetstream_has_remotes_to_the_hub_and_to_an_edge() {
     let mut cluster = layout(&[&[SYSTEM], &[(0, "A", ""), (3, "A", "")]], &[]);
     for server in 0..4 {
