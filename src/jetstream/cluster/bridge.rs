@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::bridge_queues::BridgeFrame;
+use super::bridge_queues::{BridgeFrame, Lane, LaneKind};
 use super::messages::Hello;
 use super::peers::Peers;
 use super::{Cluster, HomeReport, MetaContext, report};
@@ -30,7 +30,7 @@ use crate::shard::service::{Outbox, Source};
 
 /// Requests are refused while so much waits for a server.
 const REQUEST_QUEUE_BYTES: usize = 1 << 20;
-/// Large answers give way to a refusal while so much waits. At twice as much all are dropped.
+/// While so much waits in their lane, large answers give way to a refusal, and small ones are dropped.
 const ANSWER_QUEUE_BYTES: usize = 16 << 20;
 const LARGE_ANSWER_BYTES: usize = 16 << 10;
 
@@ -130,11 +130,12 @@ impl Cluster {
         let Some(account) = context.server.accounts.get(passed.account).map(|it| it.name.to_string()) else {
             return Ok(());
         };
+        let lane = Lane { account, kind: LaneKind::Requests };
         let refusal = |id: ServerId| {
-            let lacks_account = self.peers.hello(id).is_none_or(|it| !it.accounts.contains(&account));
+            let lacks_account = self.peers.hello(id).is_none_or(|it| !it.accounts.contains(&lane.account));
             barred(context.server, requester, passed.headers)
                 .or(lacks_account.then_some(errors::NOT_ENABLED_FOR_ACCOUNT))
-                .or((self.peers.queued_bytes(id, &account) >= REQUEST_QUEUE_BYTES).then_some(errors::TOO_MANY_REQUESTS))
+                .or((self.peers.queued_bytes(id, &lane) >= REQUEST_QUEUE_BYTES).then_some(errors::TOO_MANY_REQUESTS))
         };
         answerer.and_then(refusal).map_or(Ok(()), Err)?;
         all.retain(|id| self.peers.is_online(*id) && refusal(*id).is_none());
@@ -144,7 +145,7 @@ impl Cluster {
             [passed.subject, passed.headers, passed.payload].map(|text| String::from_utf8_lossy(text).into_owned());
         let (reply, cluster) = (reply_address::by_way_of(self.peers.boot, passed.reply), cluster.to_owned());
         let request = BridgeMessage::Request { subject, reply, cluster, headers, payload, id }.encode();
-        all.into_iter().for_each(|to| self.peers.enqueue(to, &account, request.clone(), context.out));
+        all.into_iter().for_each(|to| self.peers.enqueue(to, &lane, request.clone(), context.out));
         Ok(())
     }
 
@@ -152,10 +153,11 @@ impl Cluster {
         &mut self,
         context: &mut MetaContext<'_>,
         from: ServerId,
-        name: &str,
+        lane: &Lane,
         frame: BridgeFrame,
     ) {
-        let message = self.peers.take_frame(from, name, frame, context.out).filter(|_| self.peers.is_online(from));
+        let name = &*lane.account;
+        let message = self.peers.take_frame(from, lane, frame, context.out).filter(|_| self.peers.is_online(from));
         let message = message.and_then(|message| serde_json::from_str(&message).ok());
         let Some((account, message)) = context.server.accounts.number_of(name).zip(message) else { return };
         match message {
@@ -181,14 +183,19 @@ impl Cluster {
     ) {
         let Some(account) = context.server.accounts.get(account).map(|it| it.name.to_string()) else { return };
         let Some((to, _)) = self.peers.hellos().find(|(_, it)| it.boot == boot) else { return };
-        let answer = match self.peers.queued_bytes(to, &account) / ANSWER_QUEUE_BYTES {
-            2.. => return,
-            1 if answer.len() > LARGE_ANSWER_BYTES => {
-                String::from_utf8_lossy(&answers::failure("system_response", &errors::TOO_MANY_REQUESTS)).into_owned()
-            }
-            _ => answer,
+        let lane = |kind| Lane { account: account.clone(), kind };
+        let has_room = |lane: &Lane| self.peers.queued_bytes(to, lane) < ANSWER_QUEUE_BYTES;
+        let (lane, answer) = if answer.len() <= LARGE_ANSWER_BYTES {
+            (lane(LaneKind::SmallAnswers), answer)
+        } else if has_room(&lane(LaneKind::LargeAnswers)) {
+            (lane(LaneKind::LargeAnswers), answer)
+        } else {
+            let refusal = answers::failure("system_response", &errors::TOO_MANY_REQUESTS);
+            (lane(LaneKind::SmallAnswers), String::from_utf8_lossy(&refusal).into_owned())
         };
-        self.peers.enqueue(to, &account, BridgeMessage::Answer { reply, answer }.encode(), context.out);
+        if has_room(&lane) {
+            self.peers.enqueue(to, &lane, BridgeMessage::Answer { reply, answer }.encode(), context.out);
+        }
     }
 
     /// Has the resolver find accounts that an edge has loaded. Without a remote, nothing else would.

@@ -1,6 +1,6 @@
 //! Shares the link to another server among the accounts whose requests and answers are [bridged](super::bridge).
 //!
-//! The meta group uses that link too, and it may be slow. So each account has a window, and its messages go in pieces.
+//! The meta group uses that link too, and it may be slow. So each [`Lane`] has a window, and its messages go in pieces.
 
 use std::collections::VecDeque;
 
@@ -11,13 +11,27 @@ use super::peers::Peers;
 use crate::base::server_id::ServerId;
 use crate::shard::service::Outbox;
 
-/// What an account may have in flight to one server.
-const WINDOW_BYTES: usize = 64 << 10;
+/// What a lane may have in flight to one server: half of what a tunnel takes.
+const WINDOW_BYTES: usize = 128 << 10;
 const PIECE_BYTES: usize = 16 << 10;
 /// What a piece counts for beside its text. Both sides count alike, whatever their versions.
 const FRAME_BYTES: usize = 64;
 
-/// The messages between this server and another, of one account.
+/// The messages of one kind and account. They keep their order, and do not wait for those of other lanes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Lane {
+    pub(super) account: String,
+    pub(super) kind: LaneKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum LaneKind {
+    Requests,
+    SmallAnswers,
+    LargeAnswers,
+}
+
+/// One lane between this server and another.
 #[derive(Debug, Default)]
 pub(super) struct BridgeQueue {
     waiting: VecDeque<String>,
@@ -73,27 +87,27 @@ impl BridgeQueue {
 }
 
 impl Peers {
-    pub(super) fn queued_bytes(&self, to: ServerId, account: &str) -> usize {
-        self.member(to).and_then(|peer| peer.bridge_queues.get(account)).map_or(0, |queue| queue.waiting_bytes)
+    pub(super) fn queued_bytes(&self, to: ServerId, lane: &Lane) -> usize {
+        self.member(to).and_then(|peer| peer.bridge_queues.get(lane)).map_or(0, |queue| queue.waiting_bytes)
     }
 
-    pub(super) fn enqueue(&mut self, to: ServerId, account: &str, message: String, out: &mut Outbox) {
-        self.change_queue(to, account, out, |queue| queue.push(message));
+    pub(super) fn enqueue(&mut self, to: ServerId, lane: &Lane, message: String, out: &mut Outbox) {
+        self.change_queue(to, lane, out, |queue| queue.push(message));
     }
 
     /// Returns the message that the frame completes.
     pub(super) fn take_frame(
         &mut self,
         from: ServerId,
-        account: &str,
+        lane: &Lane,
         frame: BridgeFrame,
         out: &mut Outbox,
     ) -> Option<String> {
         if let BridgeFrame::Piece { text, .. } = &frame {
             let received = BridgeFrame::Received(FRAME_BYTES + text.len());
-            self.send(from, &Message::Bridge(account.to_owned(), received), out);
+            self.send(from, &Message::Bridge(lane.clone(), received), out);
         }
-        self.change_queue(from, account, out, |queue| match frame {
+        self.change_queue(from, lane, out, |queue| match frame {
             BridgeFrame::Piece { offset, text, is_last } => queue.receive(offset, &text, is_last),
             BridgeFrame::Received(bytes) => {
                 queue.unconfirmed_bytes = queue.unconfirmed_bytes.saturating_sub(bytes);
@@ -106,16 +120,16 @@ impl Peers {
     fn change_queue<T>(
         &mut self,
         peer: ServerId,
-        account: &str,
+        lane: &Lane,
         out: &mut Outbox,
         change: impl FnOnce(&mut BridgeQueue) -> T,
     ) -> T {
-        let mut queue = self.entry(peer).bridge_queues.remove(account).unwrap_or_default();
+        let mut queue = self.entry(peer).bridge_queues.remove(lane).unwrap_or_default();
         let result = change(&mut queue);
         while let Some(piece) = queue.next_piece() {
-            self.send(peer, &Message::Bridge(account.to_owned(), piece), out);
+            self.send(peer, &Message::Bridge(lane.clone(), piece), out);
         }
-        self.entry(peer).bridge_queues.extend((!queue.is_idle()).then(|| (account.to_owned(), queue)));
+        self.entry(peer).bridge_queues.extend((!queue.is_idle()).then(|| (lane.clone(), queue)));
         result
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::bridge_queues::BridgeFrame;
+use super::bridge_queues::{BridgeFrame, Lane};
 use super::calendar::TimeMessage;
 use super::claims::Fingerprint;
 use super::directory::ServerRecord;
@@ -61,8 +61,8 @@ pub(super) enum Message {
     LeftPulls(PullChanges),
     /// To all: an operator has declared servers lost.
     Recover(Verdict),
-    /// Of the account with this name, see [`super::bridge`].
-    Bridge(String, BridgeFrame),
+    /// See [`super::bridge`].
+    Bridge(Lane, BridgeFrame),
     /// See [`super::calendar`].
     Time(TimeMessage),
     /// To a stream's leader.

@@ -569,7 +569,7 @@ impl Cluster {
                     self.pulls.update(context, &self.directory, from, changes);
                 }
             }
-            Message::Bridge(account, frame) => self.take_bridged(context, from, &account, frame),
+            Message::Bridge(lane, frame) => self.take_bridged(context, from, &lane, frame),
             _ if !self.peers.is_online(from) => {}
             Message::Requester { request, client } => self.requests.requesters.learn(context, request, client),
             Message::LeftPulls(left) => self.pulls.take_left(context, &self.directory, &self.peers, from, left),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::Assignment;
-use super::bridge_queues::BridgeQueue;
+use super::bridge_queues::{BridgeQueue, Lane};
 use super::founding::Standing;
 use super::messages::{Hello, Message, Pieces};
 use crate::base::server_id::ServerId;
@@ -23,8 +23,8 @@ pub(super) struct Peer {
     /// Bytes on disk, and in memory.
     pub(super) held: [i64; 2],
     pub(super) accounts: HashMap<String, Figures>,
-    /// By account. None is idle.
-    pub(super) bridge_queues: HashMap<String, BridgeQueue>,
+    /// None is idle.
+    pub(super) bridge_queues: HashMap<Lane, BridgeQueue>,
 }
 
 /// All of them. This server is one too, and hears what it tells the others.
