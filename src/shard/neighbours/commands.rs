@@ -9,6 +9,7 @@ use super::descriptor::{NeighbourDescriptor, Provenance, Side};
 use super::handover::{Event, Role, RouteAccounts, RouteSettings};
 use super::replies::{split_prefix, without_prefix};
 use crate::auth::AccountNo;
+use crate::config::leafnodes::domains::without_domain;
 use crate::shard::connection::commands::may_be_reserved;
 use crate::shard::connection::conn::Input;
 use crate::shard::connection::trace;
@@ -289,7 +290,8 @@ impl Shard {
             self.forward_answer(io, transit);
         } else if let Some(mapped) = mapped {
             let is_of_edge = provenance.from == Side::Spoke && provenance.shares_jetstream;
-            let provenance = if is_of_edge && is_for_all_servers(&mapped) && !is_for_all_servers(subject) {
+            let domain = self.config.info.domain.as_deref();
+            let provenance = if is_of_edge && is_for_all_servers(&mapped) && !is_own_request(subject, domain) {
                 // The request begins here. The edge has not had it, and may have its stream.
                 Provenance { reply_prefix: provenance.reply_prefix, ..Provenance::OWN }
             } else {
@@ -349,6 +351,12 @@ impl Local {
         }
         may
     }
+}
+
+/// Whether each server of the JetStream with this domain takes a subject as a request.
+fn is_own_request(subject: &[u8], domain: Option<&str>) -> bool {
+    let names_domain = domain.is_some_and(|domain| without_domain(subject, domain).is_some());
+    is_for_all_servers(subject) && (subject.starts_with(b"$JS.API.") || names_domain)
 }
 
 /// Whether a message is ordinary, and no status: that may end a [pull request](super::forwarded_pulls).

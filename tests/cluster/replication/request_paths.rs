@@ -19,14 +19,14 @@ type Remotes<'a> = &'a [(usize, &'a str, &'a str)];
 
 const SYSTEM: (usize, &str, &str) = (0, "SYS", "");
 
-/// With `imports`, account `B` has the API of `A` as `B.>`, and `C` has that as `C.>`. `A` then maps `A.>` to it.
+/// With `imports`, account `B` has the API of `A` as `B.>`, and `C` has that as `C.>`. `A` then maps `A.>` and the domain `old` to it.
 fn accounts(imports: bool) -> String {
     let import = |from: &str, subject: &str, to: &str| {
         let import = format!(r#"{{service: {{account: {from}, subject: "{subject}.>"}}, to: "{to}.>"}}"#);
         import.repeat(imports.into())
     };
     let (of_b, of_c) = (import("A", "$JS.API", "B"), import("B", "B", "C"));
-    let mapping = r#""A.>": "$JS.API.>""#.repeat(imports.into());
+    let mapping = r#""A.>": "$JS.API.>", "$JS.old.API.>": "$JS.API.>""#.repeat(imports.into());
     format!(
         r#"accounts {{
           A {{ jetstream: enabled, users: [{{user: A, password: x}}], exports: [{{service: "$JS.API.>"}}], mappings: {{{mapping}}} }}
@@ -77,7 +77,7 @@ fn start(mut cluster: Cluster, servers: usize, homes: &[usize]) -> Cluster {
 
 /// A client of that server purges the stream at `home`, with equal requests of this body. It is of the account that has the `prefix`.
 fn assert_each_runs_once(cluster: &Cluster, (server, prefix): (usize, &str), home: usize, body: &str) {
-    let account = if prefix == API { "A" } else { prefix };
+    let account = if prefix.starts_with("$JS.") { "A" } else { prefix };
     let login = json!({"verbose": false, "headers": true, "no_responders": true, "user": account, "pass": "x"});
     let mut caller = Caller::new(cluster[server].connect().login(&login));
     let (purge, inbox) = (format!("{prefix}.STREAM.PURGE.n{home}"), format!("purged.{server}.{home}"));
@@ -199,8 +199,10 @@ fn only_the_hub_has_the_import() {
 
 #[test]
 fn only_the_hub_has_the_mapping() {
-    let cluster = layout(&[&[SYSTEM, (0, "A", "")], &[SYSTEM]], &[0, 1, 2]);
-    assert_all_reach_all(cluster, 5, "A", &[2, 3], "");
+    for prefix in ["A", "$JS.old.API"] {
+        let cluster = layout(&[&[SYSTEM, (0, "A", "")], &[SYSTEM]], &[0, 1, 2]);
+        assert_all_reach_all(cluster, 5, prefix, &[2, 3], "");
+    }
 }
 
 #[test]
