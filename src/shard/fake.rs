@@ -262,6 +262,7 @@ pub(crate) fn leaf_role(account: AccountNo, cluster: &str, is_spoke: bool) -> Ro
         is_spoke,
         is_isolated: false,
         shares_jetstream: false,
+        request_path: None,
         user: Default::default(),
         max_payload: None,
         max_subscriptions: None,

@@ -37,7 +37,7 @@ use super::settings::Settings;
 use super::transport::Finished;
 use crate::base::server_id::ServerId;
 use crate::config::links::ServerUrl;
-use crate::shard::service::{Peer, Roster};
+use crate::shard::service::{Peer, RequestPath, Roster};
 
 const LINK: Kind = Kind { id: "rid", title: "Replication link", name: "replication link" };
 /// How long a link stays without a route to its peer.
@@ -75,7 +75,7 @@ pub(super) struct Reach {
     /// See [`Roster::extends_hub`].
     pub(super) extends_hub: bool,
     /// See [`Roster::paths`].
-    pub(super) paths: BTreeSet<String>,
+    pub(super) paths: BTreeMap<String, RequestPath>,
 }
 
 /// A server that replicates with this one.
@@ -198,7 +198,7 @@ impl Links {
                 expects_peers: reaches.iter().any(|reach| reach.expects_peers),
                 may_be_seed: reaches.iter().any(|reach| reach.may_be_seed),
                 extends_hub: reaches.iter().any(|reach| reach.extends_hub),
-                paths: reaches.iter().flat_map(|reach| reach.paths.iter().cloned()).collect(),
+                paths: reaches.iter().flat_map(|reach| reach.paths.clone()).collect(),
                 peers,
             };
             overview.roster = if roster.is_clustered { roster } else { Roster::default() };

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use crate::base::subject::matches;
 use crate::config::grammar::{Value, ValueNode};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyReader};
@@ -18,7 +21,7 @@ pub(crate) struct Permissions {
 }
 
 /// Subjects that are allowed and denied. A subject must match one that is allowed and none that is denied.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubjectRules {
     /// Everything if absent.
     pub(crate) allow: Option<Vec<SubjectRule>>,
@@ -31,10 +34,16 @@ impl SubjectRules {
         let is_all = |rule: &SubjectRule| rule.subject == ">" && rule.queue.is_none();
         self.deny.is_empty() && self.allow.as_ref().is_none_or(|allow| allow.iter().any(is_all))
     }
+
+    /// Whether a message passes that is for no queue group. This goes through all rules, and is not for the data path.
+    pub(crate) fn allows(&self, subject: &[u8]) -> bool {
+        let fits = |rule: &SubjectRule| rule.queue.is_none() && matches(rule.subject.as_bytes(), subject);
+        self.allow.as_ref().is_none_or(|allow| allow.iter().any(fits)) && !self.deny.iter().any(fits)
+    }
 }
 
 /// One rule.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubjectRule {
     /// A subject, wildcards allowed.
     pub(crate) subject: String,

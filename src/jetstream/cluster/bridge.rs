@@ -1,12 +1,12 @@
 //! Requests that may not reach all servers in their own account.
 //!
-//! There a request is sure to reach one *part* of the JetStream: the hub with the edges that have a [path](Hello::paths) for the
-//! account, or one edge without. The first server of the hub, or of such an edge, sends it on to the other parts over the replication
+//! There a request reaches one *part* of the JetStream: the hub with the edges whose [path](Hello::paths) carries it, or one edge whose
+//! path does not. The first server of the hub, or of an edge without a free path, sends it on to the other parts over the replication
 //! links. They treat it as any copy of a request, and the answer comes back by its [address](crate::jetstream::reply_address).
 //! Publishes, pulls and deliveries stay in their part, as on nats-server.
 //!
-//! Remotes that are no path let none of these requests pass. Imports, and the moment in which a path opens, can still make a second copy,
-//! which [`super::duplicates`] drops. So a request without an id is never bridged.
+//! Imports, and the moment in which a path opens, can make a second copy, which [`super::duplicates`] drops. So a request without an id is
+//! never bridged.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,8 @@ use crate::jetstream::home::{Requester, post};
 use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::jetstream::reply_address;
 use crate::shard::routing::request_ids::RequestId;
-use crate::shard::service::{Outbox, Source};
+use crate::shard::service::request_path::Toward;
+use crate::shard::service::{Outbox, RequestPath, Source};
 
 /// Requests are refused while so much waits for a server.
 const REQUEST_QUEUE_BYTES: usize = 1 << 20;
@@ -68,20 +69,24 @@ pub(in crate::jetstream) fn bridge_answer(
     report(out, HomeReport::Answer(BridgedAnswer { boot, account, reply, answer }));
 }
 
-fn lacks_path(server: &Hello, account: &str) -> bool {
-    server.record.is_observer && !server.paths.contains(account)
+/// Whether a server is of an edge that has no path for the account of which this holds.
+fn lacks_path(server: &Hello, account: &str, suffices: impl Fn(&RequestPath) -> bool) -> bool {
+    server.record.is_observer && !server.paths.get(account).is_some_and(suffices)
 }
 
-/// Whether the messages of an account may not pass between this server and another.
-fn is_apart(peers: &Peers, other: ServerId, account: &str) -> bool {
+/// Whether a path on the way from this server to another one is missing, or does not suffice.
+fn is_apart(peers: &Peers, other: ServerId, account: &str, suffices: impl Fn(&RequestPath, Toward) -> bool) -> bool {
     let Some((here, there)) = peers.hello(peers.me).zip(peers.hello(other)) else { return false };
-    here.record.cluster != there.record.cluster && (lacks_path(here, account) || lacks_path(there, account))
+    let lacks = |server, toward| lacks_path(server, account, |path| suffices(path, toward));
+    here.record.cluster != there.record.cluster && (lacks(here, Toward::Hub) || lacks(there, Toward::Edge))
 }
 
 /// The reply subject by which another server reaches the sender of a request that has come here.
 pub(super) fn reply_at(peers: &Peers, other: ServerId, account: &str, reply: &[u8]) -> Vec<u8> {
     let reply = reply_address::portable(reply);
-    let is_needed = !reply.is_empty() && reply_address::inbox(reply) == reply && is_apart(peers, other, account);
+    let is_needed = !reply.is_empty()
+        && reply_address::inbox(reply) == reply
+        && is_apart(peers, other, account, |path, _| !path.is_restricted());
     let own = peers.hello(peers.me).filter(|_| is_needed);
     own.map_or_else(|| reply.to_vec(), |own| reply_address::by_way_of(own.boot, reply))
 }
@@ -103,8 +108,13 @@ impl Cluster {
         let (peers, accounts) = (&self.peers, &context.server.accounts);
         let id = passed.id.filter(|id| !id.is_relayed() && !context.server.membership.edges.is_empty())?;
         let account = &*accounts.get(passed.account)?.name;
-        peers.hello(peers.me).filter(|own| !own.record.is_observer || lacks_path(own, account))?;
-        let is_cut_off = |id: &ServerId| is_apart(peers, *id, account);
+        let own = peers.hello(peers.me)?;
+        if own.record.is_observer && !lacks_path(own, account, |path| !path.is_restricted()) {
+            return None;
+        }
+        let carries =
+            |path: &RequestPath, toward| path.carries(toward, passed.subject, reply_address::inbox(passed.reply));
+        let is_cut_off = |id: &ServerId| is_apart(peers, *id, account, carries);
         let stream = |name: Option<&str>| self.directory.find(account, name?);
         let (asked, updated) = match call {
             Call::UpdateStream(name) => (None, stream(Some(name))),

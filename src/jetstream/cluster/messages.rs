@@ -18,7 +18,7 @@ use crate::jetstream::accounts::Figures;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::legacy::Legacy;
 use crate::jetstream::relay::RelayMessage;
-use crate::shard::service::{FRAME_BYTES_MAX, Outbox};
+use crate::shard::service::{FRAME_BYTES_MAX, Outbox, RequestPath};
 use crate::storage::replication::History;
 
 /// The first byte of a frame: this, which is above those of replication, and the two flags.
@@ -129,7 +129,7 @@ pub(super) struct Hello {
     pub(super) has_legacy: bool,
     /// See [`Roster::paths`](crate::shard::service::Roster::paths).
     #[serde(default)]
-    pub(super) paths: BTreeSet<String>,
+    pub(super) paths: BTreeMap<String, RequestPath>,
     /// Those that have JetStream in its configuration.
     pub(super) accounts: BTreeSet<String>,
 }

@@ -132,7 +132,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::jetstream::Options;
 use crate::shard;
-use crate::shard::service::{Admission, Interest, Outbox, Roster, ShardControl, Source};
+use crate::shard::service::{Admission, Interest, Outbox, RequestPath, Roster, ShardControl, Source};
 use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
 use crate::storage::shared::{MetaReplica, Places, SharedLog};
@@ -291,7 +291,7 @@ struct Profile {
     /// The last one that was sent.
     hello: Option<Hello>,
     tags: Vec<String>,
-    paths: BTreeSet<String>,
+    paths: BTreeMap<String, RequestPath>,
     /// It has met the hub that it extends. That holds until a restart, or its last words could get it a vote.
     is_observer: bool,
     /// In the meta group, at the last turn.

@@ -9,7 +9,6 @@ use super::descriptor::{NeighbourDescriptor, Provenance, Side};
 use super::handover::{Event, Role, RouteAccounts, RouteSettings};
 use super::replies::{split_prefix, without_prefix};
 use crate::auth::AccountNo;
-use crate::config::leafnodes::domains::without_domain;
 use crate::shard::connection::commands::may_be_reserved;
 use crate::shard::connection::conn::Input;
 use crate::shard::connection::trace;
@@ -26,6 +25,7 @@ use crate::shard::routing::traced::headers::{TraceOptions, without_destination};
 use crate::shard::routing::traced::{TraceRequest, Verdict};
 use crate::shard::service::Purpose;
 use crate::shard::service::purpose::{depends_on_cluster, is_for_all_servers};
+use crate::shard::service::request_path::{Toward, is_own_request};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Flow;
 use crate::shard::{Local, Shard};
@@ -200,7 +200,13 @@ impl Shard {
         } else {
             (None, &routed.queues[..])
         };
-        self.local.neighbour(slot).request_heard = request.map(|id| id.relayed(descriptor.relays_requests()));
+        let path = request.and_then(|_| descriptor.request_path());
+        if path.is_some_and(|path| path.leaves_to_bridge(Toward::Edge, &message)) {
+            self.rebuilt = rebuilt;
+            return;
+        }
+        self.local.neighbour(slot).request_heard =
+            request.map(|id| id.relayed(id.is_relayed() || descriptor.relays_requests()));
         let mut provenance = Provenance {
             queues: Some(queues),
             reply_prefix,
@@ -351,12 +357,6 @@ impl Local {
         }
         may
     }
-}
-
-/// Whether each server of the JetStream with this domain takes a subject as a request.
-fn is_own_request(subject: &[u8], domain: Option<&str>) -> bool {
-    let names_domain = domain.is_some_and(|domain| without_domain(subject, domain).is_some());
-    is_for_all_servers(subject) && (subject.starts_with(b"$JS.API.") || names_domain)
 }
 
 /// Whether a message is ordinary, and no status: that may end a [pull request](super::forwarded_pulls).

@@ -24,6 +24,7 @@ use crate::shard::routing::request_ids::RequestId;
 use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{Purpose, is_pull, may_leave};
+use crate::shard::service::request_path::Toward;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Flow;
 use crate::shard::{Local, Router};
@@ -98,7 +99,7 @@ impl Router {
         let Provenance { origin, reply_prefix, .. } = *provenance;
         let mut recipients = recipients.peekable();
         let has_any = recipients.peek().is_some();
-        let request = OnceCell::new();
+        let request_names = [OnceCell::new(), OnceCell::new()];
         let mut itineraries: SmallVec<[(SiblingPos, Names<'_>); 2]> = SmallVec::new();
         let mut queues = Names::new();
         while let Some((descriptor, queue)) = recipients.next() {
@@ -108,12 +109,21 @@ impl Router {
             if recipients.peek().is_some_and(|(next, _)| next.address == descriptor.address) {
                 continue;
             }
+            let path = publisher.request.and_then(|_| descriptor.request_path());
+            if path.is_some_and(|path| path.leaves_to_bridge(Toward::Hub, message)) {
+                queues.clear();
+                continue;
+            }
             if provenance.is_for_groups_only {
                 queues.push(GROUPS_ONLY);
             }
             let names_request = publisher.request.is_some() || RequestId::split(&queues).1.len() < queues.len();
             if names_request && descriptor.settings.takes_request_ids {
-                queues.insert(0, request.get_or_init(|| RequestId::name(publisher.request)));
+                // An edge with a restricted remote bridges for itself. The hub would send the request back to it.
+                let is_relayed = path.is_some_and(|path| path.concerns(message))
+                    || descriptor.side == Side::Route && publisher.request.is_some_and(RequestId::is_relayed);
+                let name = || RequestId::name(publisher.request.map(|id| id.relayed(is_relayed)));
+                queues.insert(0, request_names[usize::from(is_relayed)].get_or_init(name));
             }
             if let Some(pos) = self.siblings.find(descriptor.shard) {
                 let open = itineraries.iter().position(|(of, names)| *of == pos && names.len() < NAMES_MAX);

@@ -8,6 +8,7 @@ use super::handover::{LinkSettings, Role};
 use super::replies::NameHash;
 use crate::base::server_id::name_hash;
 use crate::shard::rules::{Rule, broken};
+use crate::shard::service::RequestPath;
 use crate::shard::slots::ConnSlot;
 
 /// Where a message or a subscription is from, or where it goes.
@@ -96,6 +97,12 @@ impl NeighbourDescriptor {
 
     pub(crate) fn shares_jetstream(&self) -> bool {
         matches!(&self.settings.role, Role::Leafnode(leaf) if leaf.shares_jetstream)
+    }
+
+    /// `None` if all requests to JetStream may take the connection.
+    pub(crate) fn request_path(&self) -> Option<&RequestPath> {
+        let Role::Leafnode(leaf) = &self.settings.role else { return None };
+        leaf.request_path.as_ref()
     }
 
     /// Whether the requests from there are known to be [relayed](crate::shard::routing::request_ids::RequestId::is_relayed).

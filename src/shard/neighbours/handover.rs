@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use crate::auth::accounts::mapping::fnv1a;
 use crate::auth::{AccountNo, UserInfo};
 use crate::config::access::permissions::SubjectRules;
+use crate::shard::service::RequestPath;
 use crate::wire::errors::CloseReason;
 use crate::wire::tls::TlsFacts;
 
@@ -132,6 +133,8 @@ pub(crate) struct LeafSettings {
     pub(crate) is_isolated: bool,
     /// Both servers belong to one JetStream, whose requests cross here.
     pub(crate) shares_jetstream: bool,
+    /// At an edge that has to bridge some of them.
+    pub(crate) request_path: Option<RequestPath>,
     /// Who it has logged in as.
     pub(crate) user: Arc<UserInfo>,
     /// What its CONNECT has said; empty for one that was dialled.

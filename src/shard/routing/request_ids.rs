@@ -18,7 +18,7 @@ use crate::shard::{Local, Router};
 
 const PREFIX: &[u8] = b"_request_";
 const NAME_BYTES: usize = PREFIX.len() + 16;
-/// The one bit that is not random, and that each server sets for itself.
+/// The one bit that is not random, and that differs between copies.
 const RELAYED: u64 = 1;
 
 /// See the module.
@@ -49,7 +49,7 @@ impl RequestId {
         let mut name = [0; NAME_BYTES];
         let (prefix, digits) = name.split_at_mut(PREFIX.len());
         prefix.copy_from_slice(PREFIX);
-        HEXLOWER.encode_mut(&id.map_or([0; 8], Self::bytes), digits);
+        HEXLOWER.encode_mut(&id.map_or(0, |id| id.0.get()).to_be_bytes(), digits);
         name
     }
 
@@ -98,7 +98,7 @@ mod tests {
         assert!(!id.is_relayed() && id.relayed(true).is_relayed());
         for told in [Some(id.relayed(true)), None] {
             let (name, group) = (RequestId::name(told), RequestId::name(Some(RequestId::random())));
-            assert_eq!(RequestId::split(&[&name, &group]), (told.map(|_| id), &[&group[..]][..]));
+            assert_eq!(RequestId::split(&[&name, &group]), (told, &[&group[..]][..]));
         }
         for group in ["workers", "_request_", "_request_1", "_request_000000000000000g"].map(str::as_bytes) {
             assert_eq!(RequestId::split(&[group]), (None, &[group][..]));

@@ -1,7 +1,8 @@
 //! What a service knows of the servers with which it can replicate.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
+use super::RequestPath;
 use crate::base::server_id::ServerId;
 
 /// The Leats with JetStream of this server's domain, in its cluster and behind its gateways.
@@ -21,8 +22,8 @@ pub struct Roster {
     pub may_be_seed: bool,
     /// It joins the JetStream of its hub, whose servers are not among the peers.
     pub extends_hub: bool,
-    /// The accounts whose own remote now carries their requests to JetStream between this edge and its hub.
-    pub paths: BTreeSet<String>,
+    /// The remotes that now join this edge to its hub, by the names of their accounts.
+    pub paths: BTreeMap<String, RequestPath>,
     /// Those to which there is a route, a gateway or a link now, ordered by id, without this server. The link follows.
     pub peers: Vec<Peer>,
 }

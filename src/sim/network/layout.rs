@@ -109,6 +109,7 @@ impl Layout {
                 cluster: self.nodes[there].cluster.clone(),
                 is_spoke: here == spoke,
                 shares_jetstream: false,
+                request_path: None,
                 is_isolated: false,
                 user: Default::default(),
                 max_payload: None,

@@ -37,6 +37,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::leafnodes::remote::Remote;
 use crate::config::values::SHARDS_MAX;
+use crate::shard::service::RequestPath;
 use crate::shard::system::TUNNEL_PREFIX;
 
 /// Stands for all servers in a subject.
@@ -101,7 +102,7 @@ pub(super) struct Extension {
     borrowed: RefCell<Option<JetStreamId>>,
     hub_answered: Notify,
     /// The remotes that make up [`Roster::paths`](crate::shard::service::Roster::paths).
-    paths: RefCell<Vec<Remote>>,
+    paths: RefCell<Vec<(Remote, RequestPath)>>,
     edges: RefCell<Edges>,
     tunnels: RefCell<BTreeMap<u64, Tunnel>>,
 }
@@ -196,15 +197,15 @@ impl Extension {
         Crossing { tunnels, ..crossing }
     }
 
-    /// Takes whether a remote now carries the requests of its account.
-    pub(super) fn set_path(&self, remote: &Remote, is_open: bool) {
+    /// Takes which requests of its account a remote now carries.
+    pub(super) fn set_path(&self, remote: &Remote, path: Option<RequestPath>) {
         let mut paths = self.paths.borrow_mut();
-        match paths.iter().position(|known| known.connects_as(remote)) {
-            None if is_open => paths.push(remote.clone()),
-            Some(place) if !is_open => drop(paths.swap_remove(place)),
-            _ => return,
+        let known = paths.iter().find(|(known, _)| known.connects_as(remote));
+        if known.map(|(_, path)| path) != path.as_ref() {
+            paths.retain(|(known, _)| !known.connects_as(remote));
+            paths.extend(path.map(|path| (remote.clone(), path)));
+            self.hub_answered.notify_one();
         }
-        self.hub_answered.notify_one();
     }
 
     /// Why this server extends no hub, if it does not.
@@ -251,7 +252,7 @@ impl Extension {
             services::clear_conflict(&self.node, HUB);
         }
         let (have_all_answered, extends_hub) = (has_jetstream && !self.awaits_hub(), self.is_edge());
-        let paths = self.paths.borrow().iter().map(|remote| remote.account.clone()).collect();
+        let paths = self.paths.borrow().iter().map(|(remote, path)| (remote.account.clone(), path.clone())).collect();
         self.links.follow_leafnodes(Reach { have_all_answered, extends_hub, paths, ..Reach::default() });
     }
 

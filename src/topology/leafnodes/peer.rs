@@ -9,7 +9,7 @@ use crate::auth::{AccountNo, UserInfo, UserLimits};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::config::leafnodes::domains::CLIENT_SUBJECTS;
 use crate::shard::neighbours::handover::{Event, Instruction, LeafSettings, LinkSettings, Role};
-use crate::shard::service::purpose::CALLS_OF_ALL;
+use crate::shard::service::RequestPath;
 use crate::topology::documents::Info;
 use crate::topology::extension::Crossing;
 use crate::topology::greeting::Greeting;
@@ -89,20 +89,22 @@ impl Peer {
         Joined { peer: self, events, label, tls, node: node.clone(), adopted, link_settings }
     }
 
-    /// Whether the requests of the account to JetStream take this connection. Where they can be bridged instead, it has to lead to
-    /// the hub itself, and to pass all of them and their answers, which may have any subject.
-    pub(super) fn is_path(&self) -> bool {
+    /// Which requests to JetStream take this connection. All do where the edge cannot bridge any.
+    fn request_path(&self) -> RequestPath {
         let Crossing { requests, is_indirect, has_bridge, .. } = self.crossing;
-        let is_free = self.permitted == Flows::default() && self.denied == Flows::default();
-        requests && self.is_spoke && (!has_bridge || is_free && !is_indirect)
+        let rules = |permitted: &SubjectRules, denied: &[String]| {
+            let all = is_indirect.then(|| ">".to_owned());
+            [permitted.clone(), denying(denied.iter().cloned().chain(all))]
+        };
+        let imports = rules(&self.permitted.imports, &self.denied.imports);
+        let exports = rules(&self.permitted.exports, &self.denied.exports);
+        if requests && has_bridge { RequestPath::new(&self.domain, &imports, &exports) } else { RequestPath::default() }
     }
 
-    /// The requests that are bridged instead. A second copy could be held up here, and run long after the answer to the first.
-    fn bridged_subjects(&self) -> Vec<String> {
-        let is_bridged = self.crossing.requests && self.crossing.has_bridge && !self.is_path();
-        let of_domain = (!self.domain.is_empty()).then(|| format!("$JS.{}.API", self.domain));
-        let prefixes = of_domain.into_iter().chain(["$JS.API".to_owned()]).filter(|_| is_bridged);
-        prefixes.flat_map(|prefix| CALLS_OF_ALL.map(|call| format!("{prefix}.{call}"))).collect()
+    /// The same, if it leads from an edge to the hub, as far as the edge can tell.
+    pub(super) fn path_to_hub(&self) -> Option<RequestPath> {
+        let Crossing { requests, is_indirect, has_bridge, .. } = self.crossing;
+        (requests && self.is_spoke && !(is_indirect && has_bridge)).then(|| self.request_path())
     }
 
     fn link_settings(&self, settings: &Settings) -> LinkSettings {
@@ -113,14 +115,8 @@ impl Peer {
         if self.account == AccountNo::DEFAULT {
             streams.exports.extend(services::streaming_subjects(&Info::of(settings)));
         }
-        let bridged = self.bridged_subjects();
         let rules = |permitted: &SubjectRules, denied: &[String], streams: &[String]| {
-            let deny = denied
-                .iter()
-                .chain(streams)
-                .chain(&bridged)
-                .map(|subject| SubjectRule { subject: subject.clone(), queue: None });
-            vec![permitted.clone(), SubjectRules { allow: None, deny: deny.collect() }]
+            vec![permitted.clone(), denying(denied.iter().chain(streams).cloned())]
         };
         LinkSettings {
             server_id: self.server_id.clone(),
@@ -131,6 +127,7 @@ impl Peer {
                 is_spoke: self.is_spoke,
                 is_isolated: self.is_isolated || options.leafnodes.isolates,
                 shares_jetstream: self.crossing.requests,
+                request_path: Some(self.request_path()).filter(RequestPath::is_restricted),
                 user: self.user.clone(),
                 version: self.version.clone(),
                 max_payload: least([Some(options.max_payload), limits.max_payload, self.limits.max_payload]),
@@ -171,6 +168,10 @@ impl Joined {
         self.node.instruct(self.adopted, Instruction::Close(reason));
         while self.events.recv().await.is_some() {}
     }
+}
+
+fn denying(subjects: impl Iterator<Item = String>) -> SubjectRules {
+    SubjectRules { allow: None, deny: subjects.map(|subject| SubjectRule { subject, queue: None }).collect() }
 }
 
 /// The subjects that must not cross, so that one JetStream answers a request: those that name no domain, and on the

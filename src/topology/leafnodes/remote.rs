@@ -102,7 +102,7 @@ impl Keeper {
     }
 
     async fn close(&self, connected: Option<Joined>, reason: CloseReason) {
-        self.leafnodes.extension.set_path(&self.remote, false);
+        self.leafnodes.extension.set_path(&self.remote, None);
         if let Some(joined) = connected {
             joined.close(reason).await;
         }
@@ -234,7 +234,7 @@ impl Keeper {
                 // As after a reload, which may have removed the account meanwhile.
                 reloads.mark_changed();
             }
-            self.leafnodes.extension.set_path(&self.remote, joined.peer.is_path());
+            self.leafnodes.extension.set_path(&self.remote, joined.peer.path_to_hub());
             let event = tokio::select! {
                 event = joined.events.recv() => event,
                 Ok(()) = changes.changed() => continue,

@@ -155,6 +155,36 @@ fn a_remote_lets_requests_pass_but_not_their_answers() {
 }
 
 #[test]
+fn a_remote_lets_requests_pass_in_one_direction() {
+    let (up, down) = ((0, "A", r#"deny_imports: ["$JS.>"]"#), (0, "A", r#"deny_exports: ["$JS.>"]"#));
+    assert_all_reach_all(layout(&[&[SYSTEM, up], &[SYSTEM, down]], &[]), 5, API, &[2, 3, 4], "");
+}
+
+/// The bridge takes longer than the remote, so a bridged purge would erase them.
+#[test]
+fn publishes_stay_behind_a_purge_that_a_restricted_remote_passes() {
+    let remote = (1, "A", r#"deny_imports: ["secret.>"], deny_exports: ["secret.>"]"#);
+    let cluster = start(layout(&[&[SYSTEM, remote]], &[]), 4, &[1, 3]);
+    for (server, home) in [(3, 1), (1, 3)] {
+        let (mut caller, stream) = (cluster.caller(server), format!("n{home}"));
+        wait_until("the stream is reached", ELECTION, || {
+            caller.attempt(&stream, &[], "", ATTEMPT).is_some_and(|ack| ack["seq"].is_u64())
+        });
+        caller.client.subscribe("answers", "1");
+        for _ in 0..ROUNDS {
+            let publishes = format!("PUB {stream} answers 0\r\n\r\n").repeat(3);
+            caller.client.send(format!("PUB {API}.STREAM.PURGE.{stream} answers 0\r\n\r\n{publishes}"));
+            std::iter::repeat_with(|| caller.client.next_msg())
+                .filter(|it| it.subject == "answers")
+                .take(4)
+                .for_each(drop);
+            let info = caller.attempt(&format!("{API}.STREAM.INFO.{stream}"), &[], "", ELECTION).expect("an answer");
+            assert_eq!(info["state"]["messages"], 3, "from n{server}");
+        }
+    }
+}
+
+#[test]
 fn an_account_with_a_restricted_remote_has_jetstream_only_at_the_hub() {
     let mut cluster = layout(&[&[SYSTEM, (0, "A", r#"deny_exports: ["secret"]"#)]], &[]);
     let top = &mut cluster.settings(3).top;
