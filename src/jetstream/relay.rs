@@ -56,6 +56,8 @@ pub(super) struct Passed<'a> {
     pub(super) headers: &'a [u8],
     pub(super) payload: &'a [u8],
     pub(super) id: Option<RequestId>,
+    /// `subject` is in its plain form, and the client has named the domain.
+    pub(super) names_domain: bool,
 }
 
 /// A message from one instance to another. It travels as JSON, but for the variants that skip that and have a kind of their own.
@@ -272,6 +274,7 @@ impl<'a> Passed<'a> {
         out.push(kind);
         out.extend_from_slice(&self.account.0.to_le_bytes());
         out.extend_from_slice(&self.id.map_or(0, |id| id.0.get()).to_le_bytes());
+        out.push(self.names_domain.into());
         for part in [self.subject, self.reply, self.path, self.cluster, self.headers] {
             out.extend_from_slice(&(part.len() as u32).to_le_bytes());
             out.extend_from_slice(part);
@@ -281,7 +284,8 @@ impl<'a> Passed<'a> {
 
     fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (account, rest) = bytes.split_first_chunk()?;
-        let (id, mut rest) = rest.split_first_chunk()?;
+        let (id, rest) = rest.split_first_chunk()?;
+        let (names_domain, mut rest) = rest.split_first()?;
         let mut part = || {
             let (length, behind) = rest.split_first_chunk()?;
             let (part, behind) = behind.split_at_checked(u32::from_le_bytes(*length) as usize)?;
@@ -291,7 +295,17 @@ impl<'a> Passed<'a> {
         let (subject, reply, path, cluster, headers) = (part()?, part()?, part()?, part()?, part()?);
         let account = AccountNo(u32::from_le_bytes(*account));
         let id = NonZeroU64::new(u64::from_le_bytes(*id)).map(RequestId);
-        Some(Self { account, subject, reply, path, cluster, headers, payload: rest, id })
+        Some(Self {
+            account,
+            subject,
+            reply,
+            path,
+            cluster,
+            headers,
+            payload: rest,
+            id,
+            names_domain: *names_domain != 0,
+        })
     }
 }
 
@@ -310,6 +324,7 @@ mod tests {
             headers: b"NATS/1.0\r\n\r\n",
             payload: b"x",
             id: NonZeroU64::new(1 << 63).map(RequestId),
+            names_domain: true,
         };
         let mut bytes = Vec::new();
         RelayMessage::Request(passed).encode(&mut bytes);

@@ -1,6 +1,6 @@
 //! Requests that may not reach all servers in their own account.
 //!
-//! There a request reaches one *part* of the JetStream: the hub with the edges whose [path](Hello::paths) carries it, or one edge whose
+//! There a request reaches one *part* of the JetStream: the hub with the edges whose [path](Hello::request_paths) carries it, or one edge whose
 //! path does not. The first server of the hub, or of an edge without a free path, sends it on to the other parts over the replication
 //! links. They treat it as any copy of a request, and the answer comes back by its [address](crate::jetstream::reply_address).
 //! Publishes, pulls and deliveries stay in their part, as on nats-server.
@@ -71,7 +71,7 @@ pub(in crate::jetstream) fn bridge_answer(
 
 /// Whether a server is of an edge that has no path for the account of which this holds.
 fn lacks_path(server: &Hello, account: &str, suffices: impl Fn(&RequestPath) -> bool) -> bool {
-    server.record.is_observer && !server.paths.get(account).is_some_and(suffices)
+    server.record.is_observer && !server.request_paths.get(account).is_some_and(suffices)
 }
 
 /// Whether a path on the way from this server to another one is missing, or does not suffice.
@@ -112,8 +112,11 @@ impl Cluster {
         if own.record.is_observer && !lacks_path(own, account, |path| !path.is_restricted()) {
             return None;
         }
-        let carries =
-            |path: &RequestPath, toward| path.carries(toward, passed.subject, reply_address::inbox(passed.reply));
+        // Rules are for the subject as it is on the wire.
+        let named = context.server.options.domain.as_ref().filter(|_| passed.names_domain);
+        let sent = named.map(|domain| [b"$JS.", domain.as_bytes(), &passed.subject["$JS".len()..]].concat());
+        let (subject, reply) = (sent.as_deref().unwrap_or(passed.subject), reply_address::inbox(passed.reply));
+        let carries = |path: &RequestPath, toward| path.carries(toward, subject, reply);
         let is_cut_off = |id: &ServerId| is_apart(peers, *id, account, carries);
         let stream = |name: Option<&str>| self.directory.find(account, name?);
         let (asked, updated) = match call {
@@ -178,8 +181,17 @@ impl Cluster {
                 let key = call.at_home_of().map(|stream| place_key(&context.server.options, name, stream.as_bytes()));
                 let shard = key.map_or(CATALOG, |key| context.places.of_key(key).0);
                 let (reply, id) = (&reply[..], Some(id.relayed(true)));
-                let request =
-                    RelayMessage::Request(Passed { account, subject, reply, path: b"", cluster, headers, payload, id });
+                let request = RelayMessage::Request(Passed {
+                    account,
+                    subject,
+                    reply,
+                    path: b"",
+                    cluster,
+                    headers,
+                    payload,
+                    id,
+                    names_domain: false,
+                });
                 context.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
             }
             BridgeMessage::Answer { reply, answer } => post(context.out, account, &reply, 0, answer.as_bytes()),

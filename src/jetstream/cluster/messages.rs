@@ -129,7 +129,7 @@ pub(super) struct Hello {
     pub(super) has_legacy: bool,
     /// See [`Roster::paths`](crate::shard::service::Roster::paths).
     #[serde(default)]
-    pub(super) paths: BTreeMap<String, RequestPath>,
+    pub(super) request_paths: BTreeMap<String, RequestPath>,
     /// Those that have JetStream in its configuration.
     pub(super) accounts: BTreeSet<String>,
 }

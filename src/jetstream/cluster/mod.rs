@@ -1119,7 +1119,7 @@ impl Cluster {
             oversized: self.profile.oversized.own.clone(),
             is_leaving,
             has_left,
-            paths: self.profile.paths.clone(),
+            request_paths: self.profile.paths.clone(),
             has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
             accounts: BTreeSet::new(),

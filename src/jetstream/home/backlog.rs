@@ -444,7 +444,17 @@ mod tests {
 
     fn request(subject: &[u8], bytes: usize) -> Waiting {
         let (account, call, payload) = (AccountNo::DEFAULT, Call::parse(subject).unwrap(), &vec![b' '; bytes]);
-        let passed = Passed { account, subject, reply: b"", path: b"", cluster: b"", headers: b"", payload, id: None };
+        let passed = Passed {
+            account,
+            subject,
+            reply: b"",
+            path: b"",
+            cluster: b"",
+            headers: b"",
+            payload,
+            id: None,
+            names_domain: false,
+        };
         Waiting::Request(WaitingRequest::new(Request { source: Source::of_service(0), call, passed }))
     }
 

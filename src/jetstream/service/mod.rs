@@ -362,7 +362,8 @@ impl JetStream {
         let edge = mail.leaf_cluster().filter(|cluster| self.server.membership.edges.contains(*cluster));
         let cluster = edge.or_else(|| mail.client_cluster()).unwrap_or_default().as_bytes();
         let path = path.as_deref().unwrap_or_default();
-        let passed = Passed { account, subject, reply, path, cluster, headers, payload, id: mail.request };
+        let passed =
+            Passed { account, subject, reply, path, cluster, headers, payload, id: mail.request, names_domain: false };
         if tag == REQUESTS || tag == cluster::TAG {
             let of_domain = self.domain_api.as_deref().and_then(|prefix| subject.strip_prefix(prefix));
             if let Some(call) = of_domain.filter(|call| BUCKETS.iter().any(|bucket| call.starts_with(bucket))) {
@@ -373,7 +374,8 @@ impl JetStream {
                 return env.out.post(&letter, |bytes| bytes.extend([headers, payload].concat()));
             }
             let renamed = of_domain.map(|call| [API, call].concat());
-            let passed = Passed { subject: renamed.as_deref().unwrap_or(subject), ..passed };
+            let passed =
+                Passed { subject: renamed.as_deref().unwrap_or(subject), names_domain: renamed.is_some(), ..passed };
             if tag == cluster::TAG {
                 self.with_cluster(env, |cluster, context| cluster.message(context, source, passed));
                 return;

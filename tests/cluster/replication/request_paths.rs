@@ -160,6 +160,19 @@ fn a_remote_lets_requests_pass_in_one_direction() {
     assert_all_reach_all(layout(&[&[SYSTEM, up], &[SYSTEM, down]], &[]), 5, API, &[2, 3, 4], "");
 }
 
+#[test]
+fn a_remote_passes_requests_either_with_the_domain_or_without() {
+    let plain = (0, "A", r#"deny_imports: ["$JS.one.API.>"], deny_exports: ["$JS.one.API.>"]"#);
+    let named = (0, "A", r#"deny_imports: ["$JS.API.>"], deny_exports: ["$JS.API.>"]"#);
+    for prefix in [API, "$JS.one.API"] {
+        let mut cluster = layout(&[&[SYSTEM, plain], &[SYSTEM, named]], &[]);
+        for server in 0..5 {
+            *cluster.settings(server).jetstream.get_or_insert_default() += "\ndomain: one";
+        }
+        assert_all_reach_all(cluster, 5, prefix, &[2, 3, 4], "");
+    }
+}
+
 /// The bridge takes longer than the remote, so a bridged purge would erase them.
 #[test]
 fn publishes_stay_behind_a_purge_that_a_restricted_remote_passes() {

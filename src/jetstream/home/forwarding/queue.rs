@@ -58,7 +58,17 @@ pub(in crate::jetstream) struct Kept {
 impl Kept {
     pub(in crate::jetstream) fn of_message(kind: u64, mail: &ServiceMessage<'_>) -> Self {
         let ServiceMessage { account, source, subject, reply, headers, payload, .. } = *mail;
-        let passed = Passed { account, subject, reply, path: b"", cluster: b"", headers, payload, id: None };
+        let passed = Passed {
+            account,
+            subject,
+            reply,
+            path: b"",
+            cluster: b"",
+            headers,
+            payload,
+            id: None,
+            names_domain: false,
+        };
         let shown = mail.shown.map(|shown| shown.0.to_vec());
         Self { kind: Some(kind), shown, ..Self::new(source, passed, mail.return_path()) }
     }
@@ -110,7 +120,7 @@ impl Kept {
 
     pub(in crate::jetstream) fn as_request(&self, account: AccountNo) -> Passed<'_> {
         let Self { subject, reply, cluster, headers, payload, .. } = self;
-        Passed { account, subject, reply, path: b"", cluster, headers, payload, id: None }
+        Passed { account, subject, reply, path: b"", cluster, headers, payload, id: None, names_domain: false }
     }
 
     pub(super) fn purpose(&self) -> Option<Purpose> {
