@@ -161,11 +161,14 @@ fn a_damaged_copy_hides_no_other_messages_from_a_consumer() {
     }
     let stream = case.world.store.stream(case.of).unwrap();
     let place = stream.place_of(1).unwrap();
-    let (beside, elsewhere): (Vec<_>, Vec<_>) =
+    let (beside, mut elsewhere): (Vec<_>, Vec<_>) =
         others.into_iter().partition(|seq| stream.place_of(*seq).unwrap().segment() == place.segment());
     for seq in beside.into_iter().chain([filler]) {
         case.world.store.remove(&case.now(), case.of, seq).unwrap();
     }
+    case.world.settle();
+    // Only now has the first message outlived the others.
+    elsewhere.push(case.publish(&[1; 250_000]));
     case.world.settle();
     assert_ne!(case.world.store.stream(case.of).unwrap().place_of(1), Some(place));
     case.publish(b"GOOD");

@@ -464,6 +464,14 @@ fn a_ring_may_take_most_of_a_small_volume() {
 }
 
 #[test]
+fn a_ring_is_not_read_by_cleaning() {
+    let mut filler = Filler::with_large_segments(1 << 40, 1);
+    let ring = filler.create(Config { max_bytes: Some(40 * MIB), ..Config::default() });
+    (0..2000).for_each(|_| filler.publish_large([(ring, 0)]));
+    assert!(filler.world.disk.bytes_read <= 4 * MIB, "{}", filler.world.disk.bytes_read);
+}
+
+#[test]
 fn files_stay_near_the_quota_while_keys_are_overwritten() {
     const QUOTA: u64 = 40 * MIB;
     let (mut filler, keys) = Filler::with_quota(QUOTA);

@@ -151,6 +151,7 @@ impl Log {
         if let Some(segment) = self.segments.in_use.get_mut(&segment) {
             segment.dead += record_bytes;
             segment.dying += record_bytes;
+            segment.died_at = self.segments.written;
             segment.unmoved_bytes = 0;
             self.idleness.removed(record_bytes);
         }

@@ -10,7 +10,7 @@ use super::request::RequestId;
 /// and metadata.
 pub(crate) const RESERVED_SEGMENTS: usize = 2;
 
-/// More spare files than these go back to the file system, unless checkpoints want them.
+/// More spare files than these go back to the file system, unless checkpoints want them or the log [keeps more](Segments::take_surplus).
 const SPARES_MAX: usize = RESERVED_SEGMENTS + 2;
 /// A disk has plenty of space for checkpoints while this many times what they need is free.
 const PLENTY: u64 = 4;
@@ -61,6 +61,8 @@ pub(super) struct Segment {
     pub(super) moved_entries: u64,
     /// What `dead` has grown by lately: halved whenever a segment is begun.
     pub(super) dying: u64,
+    /// [`Segments::written`] when `dead` last grew.
+    pub(super) died_at: u64,
     /// Something that was removed from it is to be overwritten, and waits for no further erasures.
     pub(super) erase: bool,
     /// `dead` when cleaning found that there was too little to gain; see [`super::clean`].
@@ -176,6 +178,8 @@ pub(super) struct Segments {
     pub(super) small_bytes: Option<u32>,
     /// Bytes of the index files beside the segments.
     pub(super) index_bytes: u64,
+    /// Bytes of all commits since the log was opened.
+    pub(super) written: u64,
 }
 
 impl Segments {
@@ -461,13 +465,17 @@ impl Segments {
     }
 
     /// A spare file more than the log is going to need soon; its space goes back to the file system.
-    pub(super) fn take_surplus(&mut self) -> Option<Spare> {
+    ///
+    /// A busy log with ample space `keeps_more`. Its files come back in bursts, after checkpoints, and a used one costs neither zeros
+    /// nor an update of the file system's journal with each commit.
+    pub(super) fn take_surplus(&mut self, keeps_more: bool) -> Option<Spare> {
         if self.shrinks_to().is_some() && !self.more_wanted() {
             let largest = (0..self.spare.len()).max_by_key(|index| self.spare[*index].bytes);
             let largest = largest.filter(|_| self.spare.len() > RESERVED_SEGMENTS + 1);
             return self.unready.tainted.pop_back().or_else(|| self.spare.remove(largest?));
         }
-        let last = self.spare.back().filter(|_| self.spare.len() > SPARES_MAX)?;
+        let kept = if keeps_more { 2 * SPARES_MAX + self.in_use.len() / 4 } else { SPARES_MAX };
+        let last = self.spare.back().filter(|_| self.spare.len() > kept)?;
         if self.checkpoints_want_files(last.bytes.into()) { None } else { self.spare.pop_back() }
     }
 }
@@ -475,6 +483,17 @@ impl Segments {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_busy_log_keeps_more_spare_files_and_not_all() {
+        let mut segments = Segments::new(Sizes::default(), u64::MAX);
+        (0..20).for_each(|slot| segments.found_spare(Spare { slot: Slot(slot), bytes: 1 << 20 }, true));
+        let left = [true, false].map(|keeps_more| {
+            while segments.take_surplus(keeps_more).is_some() {}
+            segments.spares()
+        });
+        assert_eq!(left, [2 * SPARES_MAX, SPARES_MAX]);
+    }
 
     /// A full disk has left the first file without blocks, and the others have theirs.
     #[test]

@@ -355,6 +355,7 @@ impl Commits {
             runs.extend(batch.runs);
             batches.push((batch.position, encoder.share(batch.image)));
         }
+        segments.written += written;
         let segment = segments.in_use.get_mut(&self.tail.segment).expect("the segment that is written is in use");
         let records = runs.iter().filter(|run| run.kind == Kind::Messages).map(|run| u64::from(run.content_bytes));
         segment.records += records.sum::<u64>();

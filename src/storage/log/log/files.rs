@@ -76,6 +76,7 @@ impl FilePreparer {
         segments: &mut Segments,
         claim: &Claim,
         traffic: &LogTraffic,
+        keeps_more: bool,
         ids: &mut RequestIds,
     ) -> Option<Request> {
         if segments.unready.is_preparing() || self.prepare_at.is_some_and(|at| now.tick() < at) {
@@ -83,7 +84,7 @@ impl FilePreparer {
         }
         self.prepare_at = None;
         let is_needed = segments.more_wanted() || segments.unready.has_to_erase() || segments.checkpoints_want_files(0);
-        if !is_needed && let Some(spare) = segments.take_surplus() {
+        if !is_needed && let Some(spare) = segments.take_surplus(keeps_more) {
             let id = ids.issue();
             self.removing.push(id);
             return Some(Request::Remove { id, slot: spare.slot });

@@ -91,6 +91,11 @@ impl Usage {
         segments.set_largest(self.volume.min(options.quota.saturating_mul(2)) / FILES_PER_VOLUME);
     }
 
+    /// Whether the files of all logs are within their quota, and within half of the volume.
+    pub(super) fn is_space_ample(&self, quota: u64) -> bool {
+        self.all <= quota.min(self.volume / 2)
+    }
+
     /// Users may write three quarters of the gain, so that the files shrink.
     fn cleaned(&mut self, bytes: u64, gain: u64) {
         self.allowance = (self.allowance + (gain / 4 * 3) as i64).min(ALLOWANCE_MAX);
@@ -146,12 +151,17 @@ impl Garbage<'_> {
 
     /// Tells whether a segment is about to be empty: it has had a quarter of the latest removals.
     fn emptying(&self) -> impl Fn(&Segment) -> bool {
-        // A few messages that outlive the others are moved at once.
-        let has_many = |segment: &Segment| segment.live() * 64 > u64::from(segment.end);
-        let dying = self.segments.in_use.values().filter(|segment| has_many(segment)).map(|segment| segment.dying);
+        // A few messages that outlive the others are moved. But any segment has few shortly before it is empty, and moving them
+        // would read all of it.
+        let may_empty = |segment: &Segment| {
+            let (live, end) = (segment.live(), u64::from(segment.end));
+            live * 64 > end || live > 0 && (self.segments.written - segment.died_at) * 16 < end
+        };
+        let dying = self.segments.in_use.values().filter(|segment| may_empty(segment)).map(|segment| segment.dying);
         let all = (!self.segments.is_full()).then(|| dying.sum::<u64>());
         move |segment| {
-            has_many(segment) && all.is_some_and(|all| segment.dying * 4 >= all && segment.dying * 32 >= segment.live())
+            may_empty(segment)
+                && all.is_some_and(|all| segment.dying * 4 >= all && segment.dying * 32 >= segment.live())
         }
     }
 
@@ -207,10 +217,9 @@ impl Log {
         self.garbage().parts(0) > PARTS
     }
 
-    /// Whether nobody needs a segment cleaned soon: nothing in it is to be erased, and the files of all logs are within their quota, and
-    /// within half of the volume.
+    /// Whether nobody needs a segment cleaned soon: nothing in it is to be erased, and space is ample.
     pub(crate) fn can_cleaning_wait(&self, segment: SegmentNo) -> bool {
-        !self.is_to_be_erased(segment) && self.usage.all <= self.options.quota.min(self.usage.volume / 2)
+        !self.is_to_be_erased(segment) && self.usage.is_space_ample(self.options.quota)
     }
 
     /// Cleaning has emptied a segment.

@@ -313,10 +313,11 @@ impl Log {
     /// Asks for what is to be done now: the last step of a turn.
     pub(crate) fn end_turn(&mut self, now: &Clock, requests: &mut Vec<Request>) {
         self.usage.measure(&mut self.segments, self.claim.free_space(), &self.options);
+        let keeps_more = self.idleness.is_busy() && self.usage.is_space_ample(self.options.quota);
         self.hurry_retired(now);
         let Self { segments, request_ids: ids, .. } = self;
         requests.extend(self.note.ask(now, self.id, self.store, self.commits.tail().segment, segments, ids));
-        requests.extend(self.preparer.ask(now, segments, &self.claim, &self.traffic, ids));
+        requests.extend(self.preparer.ask(now, segments, &self.claim, &self.traffic, keeps_more, ids));
         requests.extend(self.start_commit(now).inspect(|_| self.traffic.commit_begun(self.claim.traffic())));
         self.measure_room();
     }
