@@ -164,11 +164,15 @@ impl World {
 /// Returns how often indexes were read.
 fn run(seed: u64, faults: Faults) -> u64 {
     let limited = Config { max_per_subject: Some(65), ..Config::default() };
-    let mut world = World::with_streams(seed, faults, [Config::default(), limited]);
+    let ring = match seed % 3 {
+        0 => Config { max_messages: Some(300), ..Config::default() },
+        _ => Config { max_bytes: Some(400_000), ..Config::default() },
+    };
+    let mut world = World::with_streams(seed, faults, [Config::default(), limited, ring]);
     for life in 0..3 {
         world.context = format!("seed {seed}, life {life}");
         for _ in 0..world.rng.usize(500..3000) {
-            let index = usize::from(world.rng.u8(..3) == 0);
+            let index = [0, 0, 1, 2][world.rng.usize(..4)];
             // In the stream with a limit a few subjects are full, and rare among those that are not.
             let is_crowded = index == 1 && world.rng.u8(..12) == 0;
             let number = if is_crowded { 0 } else { world.rng.u32(..SUBJECTS) };
@@ -235,6 +239,31 @@ fn a_question_reads_little_more_than_it_concerns() {
     });
     assert!(purge <= 200 * KIB, "{purge}");
     assert_eq!(world.store.state(of), Ok(Some(world.streams[0].now.state())));
+}
+
+#[test]
+fn a_stream_at_its_limit_removes_messages_without_reading_them() {
+    const MESSAGES: u32 = 3000;
+    const BYTES: usize = 2000;
+    let by_count = Config { max_messages: Some(MESSAGES.into()), ..Config::default() };
+    let by_bytes = Config { max_bytes: Some(u64::from(MESSAGES) * BYTES as u64), ..Config::default() };
+    for config in [by_count, by_bytes] {
+        let mut world = World::with_streams(0, Faults::default(), [config]);
+        world.options.cache_bytes = 64 << 20;
+        let fill = |world: &mut World, count: u32| {
+            for number in 0..count {
+                world.put(0, subject(number % 100), BYTES);
+                if number % 50 == 49 {
+                    world.settle();
+                }
+            }
+        };
+        fill(&mut world, MESSAGES);
+        let read = world.read_by(|world| fill(world, 100));
+        assert!(read <= 25 * BYTES as u64, "{read}");
+        while !world.catch_up(0) {}
+        assert_eq!(world.store.state(world.streams[0].of), Ok(Some(world.streams[0].now.state())));
+    }
 }
 
 #[test]

@@ -69,7 +69,11 @@ impl Store {
                 }
                 Settled::Again => break,
                 Settled::Needs(block) => {
-                    match self.supply_matches(now, of, &block) {
+                    let indexed = match self.supply_matches(now, of, &block) {
+                        Indexed::Unknown => self.supply_oldest(now, of, &block),
+                        answer => answer,
+                    };
+                    match indexed {
                         Indexed::Known(()) => {}
                         Indexed::Wait => return,
                         Indexed::Unknown => {

@@ -15,8 +15,8 @@ use crate::storage::log::format::codec;
 use crate::storage::log::format::flaw::{Defect, Flaw};
 use crate::storage::log::format::record::{Record, records};
 use crate::storage::log::format::run::{Detail, Kind};
-use crate::storage::log::format::varint::{Reader, put, put_bytes};
-use crate::storage::log::ids::{BLOCK_BYTES, LogId, Position, SegmentNo, Slot, StreamId};
+use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
+use crate::storage::log::ids::{BLOCK_BYTES, LogId, Position, SegmentNo, Slot, StreamId, Time};
 use crate::storage::log::recovery::Files;
 use crate::storage::log::request::DiskFault;
 
@@ -31,7 +31,7 @@ const SLICE_SUBJECTS: usize = 16;
 const SECTION_MESSAGES: usize = 1 << 15;
 const SECTION_SUBJECT_BYTES: usize = 1 << 20;
 /// When so much is gathered, the rest of the segment stays without an index. That takes some millions of messages.
-const MEMORY_MAX: usize = 96 << 20;
+const MEMORY_MAX: usize = 128 << 20;
 
 /// The segment that an index is made of.
 #[derive(Clone, Debug)]
@@ -50,6 +50,7 @@ pub struct Source {
 #[derive(Clone, Copy, Debug)]
 struct Listed {
     seq: u64,
+    time: Time,
     subject: u32,
     sizes: u32,
 }
@@ -127,7 +128,7 @@ pub fn build(files: &mut impl Files, slot: Slot, source: &Source) -> Result<Alig
     let covered = if has_met_seal { u32::MAX } else { at };
     let directory = writer.add_part(&mut directory);
     let (bloom, bloom_bytes) = Bloom::build(directory, &writer.subjects);
-    let header = Header { last_batch, end, covered, is_sealed, directory, bloom_blocks: bloom.blocks };
+    let header = Header { last_batch, end, covered, is_sealed, directory, bloom_blocks: bloom.blocks, has_times: true };
     let mut file = AlignedBuf::with_capacity(header.file_bytes() as usize);
     file.extend_from_slice(&header.encode(store_tag, log, segment));
     file.extend_from_slice(&writer.file[BLOCK_BYTES..]);
@@ -156,7 +157,12 @@ impl Gathered {
             let known = subject.filter(|known| repeats || at == 0 && text(&self.texts, *known) == message.subject);
             let subject = *subject.insert(known.unwrap_or_else(|| put_subject(&mut self.texts, message.subject)));
             if entry.fragment {
-                listed.push(Listed { seq: message.seq, subject, sizes: put_sizes(&mut self.texts, None) });
+                listed.push(Listed {
+                    seq: message.seq,
+                    time: message.time,
+                    subject,
+                    sizes: put_sizes(&mut self.texts, None),
+                });
                 break;
             }
             let own = Detail::of(&message, bytes).sizes;
@@ -164,7 +170,7 @@ impl Gathered {
                 Some((earlier, place)) if earlier == own => place,
                 _ => sizes.insert((own, put_sizes(&mut self.texts, Some(own)))).1,
             };
-            listed.push(Listed { seq: message.seq, subject, sizes });
+            listed.push(Listed { seq: message.seq, time: message.time, subject, sizes });
             let most = if is_compressed { usize::MAX } else { SLICE_BYTES.max(SLICE_SUBJECTS * message.subject.len()) };
             match slices[counts.1..].last_mut().filter(|slice| (slice.content.bytes + bytes) as usize <= most) {
                 Some(slice) => {
@@ -255,7 +261,7 @@ impl Writer {
     }
 
     fn add_section(&mut self, stream: StreamId, listed: &[Listed], texts: &[u8]) {
-        let (first_seq, last_seq) = (listed[0].seq, listed[listed.len() - 1].seq);
+        let (first_seq, first_time, last_seq) = (listed[0].seq, listed[0].time, listed[listed.len() - 1].seq);
         // Grouping comes first, so that sorting compares subjects, and not each of their messages.
         let mut by_subject = IndexMap::<&[u8], SmallVec<[&[Listed]; 1]>, RandomState>::default();
         for neighbours in listed.chunk_by(|one, next| one.subject == next.subject) {
@@ -266,11 +272,12 @@ impl Writer {
         let start = self.directory.subject_parts.len();
         let (mut part, mut postings, mut first, mut last) = (Vec::new(), Vec::new(), &b""[..], &b""[..]);
         for (&subject, messages) in by_subject {
-            let mut seq = first_seq;
+            let (mut seq, mut time) = (first_seq, first_time);
             self.subjects.push((SubjectHash::new(stream, subject), first_seq));
             postings.clear();
             for message in messages.iter().copied().flatten() {
                 put(&mut postings, message.seq - std::mem::replace(&mut seq, message.seq));
+                put_signed(&mut postings, message.time.wrapping_sub(std::mem::replace(&mut time, message.time)));
                 postings.extend_from_slice(text(texts, message.sizes));
             }
             if !part.is_empty() && part.len() + subject.len() + postings.len() > PART_BYTES {
@@ -287,7 +294,7 @@ impl Writer {
         }
         self.add_subject_part(&mut part, first, last);
         let parts = start..self.directory.subject_parts.len();
-        self.directory.sections.push(Section { stream, first_seq, last_seq, parts });
+        self.directory.sections.push(Section { stream, first_seq, last_seq, first_time: Some(first_time), parts });
     }
 
     fn add_subject_part(&mut self, bytes: &mut Vec<u8>, first: &[u8], last: &[u8]) {

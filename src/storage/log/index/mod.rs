@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! file        | header | part | part | … | directory | zeros up to a block | Bloom filter |
-//! header      "LEATIDX1", store tag, log, segment, last batch (offset, checksum), end, covered, sealed, directory,
+//! header      "LEATIDX2", store tag, log, segment, last batch (offset, checksum), end, covered, sealed, directory,
 //!             blocks of the Bloom filter; it takes a block, whose checksum is in its last four bytes
 //! directory   sections, each with its parts of subjects; then the parts of slices
 //! ```
@@ -15,9 +15,10 @@
 //!
 //! **Subjects.** A *section* has consecutive messages of one stream, and no more than a turn may go through. Its parts
 //! hold its subjects in order, each as the bytes that it shares with the one before, the rest, and its *postings*: for
-//! each message the distance from the number before, and the bytes of record, reply, headers and payload. A message in
+//! each message the distances from the number and the time before, and the bytes of record, reply, headers and payload. A message in
 //! pieces has a record of no bytes there, and nothing more. The directory has the beginnings of the first and the last
 //! subject of each part. A question about a subject without wildcards asks the Bloom filter first (`bloom.rs`).
+//! An index with "LEATIDX1" has no times, in postings or sections. It stays in use, so that an upgrade does not read the whole store.
 //!
 //! **Slices.** A *slice* is about 2 KiB of a run, with its own checksum and what it takes to decode its records without
 //! those before it. A compressed run is one slice, and a message in pieces has none. The slices of a stream are in the order
@@ -38,10 +39,11 @@ use bytes::Bytes;
 pub(crate) use self::bloom::{Bloom, SubjectHash};
 pub use self::build::{Source, build};
 use super::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
-use super::ids::{BLOCK_BYTES, LogId, Position, SegmentNo, StreamId};
+use super::ids::{BLOCK_BYTES, LogId, Position, SegmentNo, StreamId, Time};
 use crate::base::subject::{has_wildcard, literal_prefix, selects};
 
-const MAGIC: [u8; 8] = *b"LEATIDX1";
+const MAGIC: [u8; 8] = *b"LEATIDX2";
+const MAGIC_WITHOUT_TIMES: [u8; 8] = *b"LEATIDX1";
 /// The directory has so many bytes of a subject.
 const FENCE_BYTES: usize = 128;
 
@@ -67,6 +69,7 @@ pub(crate) struct Header {
     pub(crate) directory: Part,
     /// With none, any subject may be there.
     pub(crate) bloom_blocks: u32,
+    pub(crate) has_times: bool,
 }
 
 /// Where the parts are.
@@ -85,6 +88,8 @@ pub(crate) struct Section {
     stream: StreamId,
     pub(crate) first_seq: u64,
     pub(crate) last_seq: u64,
+    /// `None` in an index without times.
+    first_time: Option<Time>,
     parts: Range<usize>,
 }
 
@@ -99,6 +104,8 @@ struct SubjectPart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Posting {
     pub(crate) seq: u64,
+    /// Zero in an index without times.
+    pub(crate) time: Time,
     /// `None` for a message in pieces.
     pub(crate) sizes: Option<Sizes>,
 }
@@ -172,7 +179,7 @@ impl Header {
     }
 
     fn encode(&self, store_tag: u64, log: LogId, segment: SegmentNo) -> Vec<u8> {
-        let mut out = identity(store_tag, log, segment);
+        let mut out = identity(self.has_times, store_tag, log, segment);
         let (offset, crc) = self.last_batch.unwrap_or((0, 0));
         for number in [offset, crc, self.end, self.covered, self.is_sealed.into()] {
             put(&mut out, number.into());
@@ -187,19 +194,20 @@ impl Header {
     /// `None` unless the file begins with the header of an index of this segment.
     pub(crate) fn parse(file: &[u8], store_tag: u64, log: LogId, segment: SegmentNo) -> Option<Self> {
         let (block, crc) = file.get(..BLOCK_BYTES)?.split_last_chunk()?;
-        let rest = block.strip_prefix(&identity(store_tag, log, segment)[..])?;
+        let has_times = block.starts_with(&MAGIC);
+        let rest = block.strip_prefix(&identity(has_times, store_tag, log, segment)[..])?;
         let reader = &mut Reader::new((crc32fast::hash(block) == u32::from_le_bytes(*crc)).then_some(rest)?);
         let mut next = || reader.small().ok();
         let (offset, crc, end, covered, is_sealed) = (next()?, next()?, next()?, next()?, next()? != 0);
         let last_batch = (offset > 0).then_some((offset, crc));
         let (directory, bloom_blocks) = (Part::decode(reader).ok()?, reader.small().ok()?);
-        let header = Self { last_batch, end, covered, is_sealed, directory, bloom_blocks };
+        let header = Self { last_batch, end, covered, is_sealed, directory, bloom_blocks, has_times };
         ((offset as usize).is_multiple_of(BLOCK_BYTES) && header.bloom().end().is_some()).then_some(header)
     }
 }
 
-fn identity(store_tag: u64, log: LogId, segment: SegmentNo) -> Vec<u8> {
-    let mut out = MAGIC.to_vec();
+fn identity(has_times: bool, store_tag: u64, log: LogId, segment: SegmentNo) -> Vec<u8> {
+    let mut out = if has_times { MAGIC } else { MAGIC_WITHOUT_TIMES }.to_vec();
     [store_tag, log.0.into(), segment.0.into()].into_iter().for_each(|number| put(&mut out, number));
     out
 }
@@ -207,8 +215,10 @@ fn identity(store_tag: u64, log: LogId, segment: SegmentNo) -> Vec<u8> {
 impl Directory {
     fn encode(&self, out: &mut Vec<u8>) {
         put(out, self.sections.len() as u64);
-        for Section { stream, first_seq, last_seq, parts } in &self.sections {
-            [stream.get(), *first_seq, *last_seq, parts.len() as u64].into_iter().for_each(|number| put(out, number));
+        for Section { stream, first_seq, last_seq, first_time, parts } in &self.sections {
+            [stream.get(), *first_seq, *last_seq].into_iter().for_each(|number| put(out, number));
+            first_time.iter().for_each(|time| put_signed(out, *time));
+            put(out, parts.len() as u64);
             for SubjectPart { part, first, last } in &self.subject_parts[parts.clone()] {
                 part.encode(out);
                 put_bytes(out, first);
@@ -222,11 +232,12 @@ impl Directory {
         }
     }
 
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, ReadError> {
+    pub(crate) fn decode(bytes: &Bytes, has_times: bool) -> Result<Self, ReadError> {
         let (reader, mut directory) = (&mut Reader::new(bytes), Self::default());
         let stream = |reader: &mut Reader<'_>| StreamId::new(reader.number()?).ok_or(ReadError::TooLarge);
         for _ in 0..reader.count()? {
             let (stream, first_seq, last_seq) = (stream(reader)?, reader.number()?, reader.number()?);
+            let first_time = has_times.then(|| reader.signed()).transpose()?;
             let start = directory.subject_parts.len();
             for _ in 0..reader.count()? {
                 let part = Part::decode(reader)?;
@@ -234,7 +245,7 @@ impl Directory {
                 directory.subject_parts.push(SubjectPart { part, first, last });
             }
             let parts = start..directory.subject_parts.len();
-            directory.sections.push(Section { stream, first_seq, last_seq, parts });
+            directory.sections.push(Section { stream, first_seq, last_seq, first_time, parts });
         }
         while !reader.rest().is_empty() {
             directory.slice_parts.push((stream(reader)?, reader.number()?, Part::decode(reader)?));
@@ -268,6 +279,11 @@ impl Directory {
         parts
     }
 
+    /// The bytes of all parts of a section.
+    pub(crate) fn subject_bytes(&self, section: &Section) -> u64 {
+        self.subject_parts[section.parts.clone()].iter().map(|it| u64::from(it.part.bytes)).sum()
+    }
+
     /// The part with the first slice of a stream that does not end before this number.
     pub(crate) fn slice_part(&self, stream: StreamId, seq: u64) -> Option<Part> {
         let place = self.slice_parts.partition_point(|(of, last_seq, _)| (*of, *last_seq) < (stream, seq));
@@ -295,10 +311,13 @@ impl Section {
             if !filters.iter().any(|filter| selects(filter, &subject)) {
                 continue;
             }
-            let mut seq = self.first_seq;
+            let (mut seq, mut time) = (self.first_seq, self.first_time.unwrap_or(0));
             while !postings.rest().is_empty() {
                 seq = seq.checked_add(postings.number()?).ok_or(ReadError::TooLarge)?;
-                each(&subject, Posting { seq, sizes: Sizes::decode(postings)? });
+                if self.first_time.is_some() {
+                    time = time.wrapping_add(postings.signed()?);
+                }
+                each(&subject, Posting { seq, time, sizes: Sizes::decode(postings)? });
             }
         }
         Ok(())

@@ -40,7 +40,8 @@ impl Segment {
         let (mut file, mut builder, mut image) = (vec![0; BLOCK_BYTES], BatchBuilder::default(), AlignedBuf::new());
         for (batch, messages) in (2..).zip(messages.chunks(1000)) {
             for (seq, subject) in messages {
-                let message = Message { seq: *seq, subject: subject.as_bytes(), payload: b"abc", ..Message::default() };
+                let (seq, time, subject) = (*seq, 70 + *seq as Time / 3, subject.as_bytes());
+                let message = Message { seq, time, subject, payload: b"abc", ..Message::default() };
                 builder.message(stream(), 1, &message);
             }
             let head = Head {
@@ -65,7 +66,7 @@ impl Segment {
         let file = build(self, Slot(0), &source).unwrap();
         let header = Header::parse(&file, SOURCE.store_tag, SOURCE.log, SOURCE.segment).unwrap();
         let directory = Bytes::copy_from_slice(header.directory.within(&file, 0).unwrap());
-        (file, header, Directory::decode(&directory).unwrap())
+        (file, header, Directory::decode(&directory, header.has_times).unwrap())
     }
 }
 
@@ -117,13 +118,28 @@ fn the_bloom_filter_allows_what_is_there_and_little_else() {
 }
 
 #[test]
-fn postings_have_the_sizes_of_their_records() {
+fn postings_have_the_times_and_sizes_of_their_records() {
     let messages = Vec::from_iter((1..).zip(["a", "a", "a", "bbb", "a", "c"].map(str::to_owned)));
     let (file, _, directory) = Segment::of(&messages).index();
     let (part, mut found) = (directory.subject_parts[0].part.within(&file, 0).unwrap(), Vec::new());
     directory.sections[0].visit(part, &[b">"[..].into()], |_, posting| found.push(posting)).unwrap();
-    let posting = |(seq, record)| Posting { seq, sizes: Some(Sizes { record, reply: 0, headers: 0, payload: 3 }) };
-    assert_eq!(found, [(1, 9), (2, 7), (3, 7), (5, 9), (4, 11), (6, 9)].map(posting));
+    let posting =
+        |(seq, time, record)| Posting { seq, time, sizes: Some(Sizes { record, reply: 0, headers: 0, payload: 3 }) };
+    assert_eq!(found, [(1, 70, 9), (2, 70, 7), (3, 71, 7), (5, 71, 9), (4, 71, 11), (6, 72, 9)].map(posting));
+}
+
+#[test]
+fn an_index_without_times_is_read() {
+    let mut block = [&b"LEATIDX1"[..], &[7, 1, 3], &[0; 12]].concat();
+    block.resize(BLOCK_BYTES - 4, 0);
+    block.extend_from_slice(&crc32fast::hash(&block).to_le_bytes());
+    let header = Header::parse(&block, SOURCE.store_tag, SOURCE.log, SOURCE.segment).unwrap();
+    // One section of stream 5 with the numbers 8 and 9, and no parts.
+    let directory = Directory::decode(&Bytes::from_static(&[1, 5, 8, 9, 0]), header.has_times).unwrap();
+    let (section, mut found) = (directory.section(stream(), 9).unwrap(), Vec::new());
+    let part = [0, 1, b'a', 7, 0, 9, 0, 0, 3, 1, 0];
+    section.visit(&part, &[b"a"[..].into()], |_, posting| found.push((posting.seq, posting.sizes))).unwrap();
+    assert_eq!(found, [(8, Some(Sizes { record: 9, reply: 0, headers: 0, payload: 3 })), (9, None)]);
 }
 
 #[test]

@@ -91,6 +91,28 @@ impl Draft {
         self.on(stream).use_reading(now, &reading, &target, recorder);
     }
 
+    /// If the block that the last settle has asked for is at the front of a stream whose limits remove there: the numbers from
+    /// its beginning on that are worth knowing.
+    pub(crate) fn oldest_wanted(&self, stream: &Stream) -> Option<RangeInclusive<u64>> {
+        let BlockSearch { block, target } = self.search.as_deref()?;
+        let is_at_front = *target == Target::Head || *target == Target::Owed && block.from < self.first;
+        let upto = stream.last.min(block.from + stream.grain.head as u64 - 1);
+        (is_at_front && self.config.evicts_oldest()).then_some(block.from..=upto)
+    }
+
+    /// As [`Draft::supply`], for a block that ends elsewhere among the [numbers that are wanted](Draft::oldest_wanted).
+    pub(crate) fn supply_upto<'a>(
+        &mut self,
+        stream: &mut Stream,
+        now: &Clock,
+        upto: u64,
+        details: impl IntoIterator<Item = Detail<'a>>,
+        recorder: &mut impl Recorder,
+    ) {
+        self.search.as_mut().expect("a settle has asked for the block").block.upto = upto;
+        self.supply(stream, now, details, recorder);
+    }
+
     fn take_search(&mut self) -> BlockSearch {
         let search = *self.search.take().expect("a settle has asked for the block");
         self.fronts.iter_mut().for_each(|fronts| fronts.has_searched = matches!(search.target, Target::Front(_)));

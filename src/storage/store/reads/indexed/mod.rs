@@ -8,7 +8,7 @@
 //! | here | the parts of indexes: from the cache, or by a read |
 //! | `upkeep.rs` | which indexes there are; checking, building and removing them |
 //! | `slices.rs` | reading messages by their exact addresses |
-//! | `selection.rs` | which messages match a filter |
+//! | `selection.rs` | which messages match a filter, and what limits need of the oldest ones |
 
 mod selection;
 mod slices;
@@ -113,6 +113,7 @@ struct Index {
     /// See [`Header::covered`](crate::storage::log::index::Header::covered).
     covered: u32,
     bloom: Bloom,
+    has_times: bool,
 }
 
 impl Indexes {
@@ -199,7 +200,9 @@ impl IndexReader<'_> {
         for part in parts {
             // A copy, as the buffer of a read may be far larger.
             let item = part.within(read, offset).map(Bytes::copy_from_slice).and_then(|bytes| match kind {
-                PartKind::Directory => Directory::decode(&bytes).ok().map(|it| IndexItem::Directory(Arc::new(it))),
+                PartKind::Directory => {
+                    Directory::decode(&bytes, index.has_times).ok().map(|it| IndexItem::Directory(Arc::new(it)))
+                }
                 PartKind::Bloom => Some(IndexItem::Bloom(bytes)),
                 PartKind::Subjects(_) => Some(IndexItem::Subjects(bytes)),
                 PartKind::Slices(_) => Slice::decode_all(&bytes).ok().map(|it| IndexItem::Slices(Arc::new(it))),

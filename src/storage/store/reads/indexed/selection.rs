@@ -76,6 +76,11 @@ impl Matches {
         let rest = &self.found[self.found.partition_point(|(posting, _)| posting.seq < *seqs.start())..];
         &rest[..rest.partition_point(|(posting, _)| posting.seq <= *seqs.end())]
     }
+
+    /// `None` for a message in pieces.
+    fn detail(&self, (Posting { seq, time, sizes }, subject): &(Posting, Range<usize>)) -> Option<Detail<'_>> {
+        Some(Detail { seq: *seq, time: *time, sizes: (*sizes)?, subject: &self.subjects[subject.clone()] })
+    }
 }
 
 impl Span {
@@ -163,9 +168,7 @@ impl Store {
             Some((posting, _)) => upto = posting.seq - 1,
             None => {}
         }
-        let details = found.iter().filter_map(|(Posting { seq, sizes }, subject)| {
-            Some(Detail { seq: *seq, time: 0, sizes: (*sizes)?, subject: &matches.subjects[subject.clone()] })
-        });
+        let details = found.iter().filter_map(|it| matches.detail(it));
         self.writer().decide_unasked(now, of, |stream, draft, recorder| {
             draft.supply_matches(stream, now, from..=upto, details, recorder);
         });
@@ -174,9 +177,46 @@ impl Store {
         }
         Indexed::Known(())
     }
+
+    /// Gives a stream the details of its oldest messages, if `block` is wanted for those. Otherwise a stream at its limit reads
+    /// each message back before it removes it.
+    pub(in crate::storage::store) fn supply_oldest(&mut self, now: &Clock, of: StreamId, block: &Block) -> Indexed<()> {
+        let slot = self.streams.existing(of);
+        let Some(seqs) = slot.draft.oldest_wanted(&slot.stream) else { return Indexed::Unknown };
+        let (from, matches) = (*seqs.start(), known!(self.reader().by_index().list(of, block, seqs)));
+        let stream = &self.streams.existing(of).stream;
+        let needed = matches.found.iter().filter(|(posting, _)| posting.seq >= from && stream.is_needed(posting.seq));
+        let details = Vec::from_iter(needed.take(STEP_MATCHES).map_while(|it| matches.detail(it)));
+        // A needed message that the index lacks is left to a read, which tells what has become of it.
+        let last = details.last().map(|last| last.seq);
+        let Some(upto) = last.filter(|upto| stream.needed_in(from..=*upto) == details.len() as u64) else {
+            return Indexed::Unknown;
+        };
+        self.writer().decide_unasked(now, of, |stream, draft, recorder| {
+            draft.supply_upto(stream, now, upto, details, recorder);
+        });
+        Indexed::Known(())
+    }
 }
 
 impl IndexReader<'_> {
+    /// The messages among `seqs` of the span in which they begin, with their times, if that costs less than reading them.
+    fn list(&mut self, of: StreamId, block: &Block, seqs: RangeInclusive<u64>) -> Indexed<Box<Matches>> {
+        if block.position.is_none_or(|position| self.cache.holds(position)) {
+            return Indexed::Unknown;
+        }
+        let stream = &self.streams.existing(of).stream;
+        let bytes = (stream.bytes() / stream.messages().max(1)).saturating_mul(seqs.end() - seqs.start() + 1);
+        let Some(nearest) = stream.next_needed(*seqs.start()).filter(|seq| seqs.contains(seq)) else {
+            return Indexed::Unknown;
+        };
+        let all: Box<[Box<[u8]>]> = [b">"[..].into()].into();
+        let span = known!(self.span(of, &all, nearest, Wake::Stream(of)));
+        // Postings are in the order of their subjects, so each list goes through the whole section.
+        let pays = span.section.as_ref().is_some_and(|(directory, section)| directory.subject_bytes(section) <= bytes);
+        if pays && span.index.has_times { self.matches_in(of, &span, all, seqs) } else { Indexed::Unknown }
+    }
+
     /// Whether it is worth asking what filters select of a block.
     pub(in crate::storage::store) fn may_select(&mut self, block: &Block) -> bool {
         let Some(position) = block.position else { return false };

@@ -89,8 +89,8 @@ impl Upkeep {
     }
 
     fn index_of(&self, segment: SegmentNo) -> Option<Index> {
-        let header = self.segments.get(&segment)?.header?;
-        Some(Index { segment, directory: header.directory, covered: header.covered, bloom: header.bloom() })
+        let header @ Header { directory, covered, has_times, .. } = self.segments.get(&segment)?.header?;
+        Some(Index { segment, directory, covered, bloom: header.bloom(), has_times })
     }
 
     pub(super) fn is_current(&self, index: Index) -> bool {
