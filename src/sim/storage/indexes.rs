@@ -243,24 +243,29 @@ fn a_question_reads_little_more_than_it_concerns() {
 
 #[test]
 fn a_stream_at_its_limit_removes_messages_without_reading_them() {
-    const MESSAGES: u32 = 3000;
-    const BYTES: usize = 2000;
+    const MESSAGES: u32 = 8000;
+    const BYTES: usize = 200;
     let by_count = Config { max_messages: Some(MESSAGES.into()), ..Config::default() };
     let by_bytes = Config { max_bytes: Some(u64::from(MESSAGES) * BYTES as u64), ..Config::default() };
     for config in [by_count, by_bytes] {
         let mut world = World::with_streams(0, Faults::default(), [config]);
-        world.options.cache_bytes = 64 << 20;
+        // Cleaning would bring the messages into the cache.
+        (world.options.cache_bytes, world.options.cleaning_bytes_per_second) = (64 << 20, 1);
         let fill = |world: &mut World, count: u32| {
             for number in 0..count {
                 world.put(0, subject(number % 100), BYTES);
-                if number % 50 == 49 {
+                if number % 250 == 249 {
                     world.settle();
                 }
             }
         };
         fill(&mut world, MESSAGES);
-        let read = world.read_by(|world| fill(world, 100));
-        assert!(read <= 25 * BYTES as u64, "{read}");
+        // The stream knows its oldest 1,024 messages, also after a restart.
+        world.read_by(|world| {
+            let (index_reads, runs) = (world.disk.index_reads, world.store.cache.figures().hits);
+            fill(world, 1024 + 600);
+            assert_eq!((world.disk.index_reads > index_reads, world.store.cache.figures().hits), (true, runs));
+        });
         while !world.catch_up(0) {}
         assert_eq!(world.store.state(world.streams[0].of), Ok(Some(world.streams[0].now.state())));
     }

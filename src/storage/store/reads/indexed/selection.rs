@@ -206,12 +206,14 @@ impl IndexReader<'_> {
             return Indexed::Unknown;
         }
         let stream = &self.streams.existing(of).stream;
-        let bytes = (stream.bytes() / stream.messages().max(1)).saturating_mul(seqs.end() - seqs.start() + 1);
         let Some(nearest) = stream.next_needed(*seqs.start()).filter(|seq| seqs.contains(seq)) else {
             return Indexed::Unknown;
         };
         let all: Box<[Box<[u8]>]> = [b">"[..].into()].into();
         let span = known!(self.span(of, &all, nearest, Wake::Stream(of)));
+        let stream = &self.streams.existing(of).stream;
+        let bytes =
+            stream.bytes() / stream.messages().max(1) * stream.needed_in(nearest..=*seqs.end().min(span.seqs.end()));
         // Postings are in the order of their subjects, so each list goes through the whole section.
         let pays = span.section.as_ref().is_some_and(|(directory, section)| directory.subject_bytes(section) <= bytes);
         if pays && span.index.has_times { self.matches_in(of, &span, all, seqs) } else { Indexed::Unknown }
