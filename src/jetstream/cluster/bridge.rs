@@ -102,6 +102,7 @@ impl Cluster {
     pub(super) fn bridge_targets(
         &self,
         context: &MetaContext<'_>,
+        source: Source,
         call: &Call<'_>,
         passed: Passed<'_>,
     ) -> Option<Targets> {
@@ -109,14 +110,16 @@ impl Cluster {
         let id = passed.id.filter(|id| !id.is_relayed() && !context.server.membership.edges.is_empty())?;
         let account = &*accounts.get(passed.account)?.name;
         let own = peers.hello(peers.me)?;
-        if own.record.is_observer && !lacks_path(own, account, |path| !path.is_restricted()) {
+        // Nothing goes from a route to a hub.
+        let may_go_up = !own.record.is_observer || !context.server.fences.is_route(source);
+        if own.record.is_observer && may_go_up && !lacks_path(own, account, |path| !path.is_restricted()) {
             return None;
         }
         // Rules are for the subject as it is on the wire.
         let named = context.server.options.domain.as_ref().filter(|_| passed.names_domain);
         let sent = named.map(|domain| [b"$JS.", domain.as_bytes(), &passed.subject["$JS".len()..]].concat());
         let (subject, reply) = (sent.as_deref().unwrap_or(passed.subject), reply_address::inbox(passed.reply));
-        let carries = |path: &RequestPath, toward| path.carries(toward, subject, reply);
+        let carries = |path: &RequestPath, toward| may_go_up && path.carries(toward, subject, reply);
         let is_cut_off = |id: &ServerId| is_apart(peers, *id, account, carries);
         let stream = |name: Option<&str>| self.directory.find(account, name?);
         let (asked, updated) = match call {

@@ -132,7 +132,7 @@ impl Cluster {
         let Some((account, call)) = context.server.accounts.get(passed.account).zip(Call::parse(passed.subject)) else {
             return true;
         };
-        let Some(targets) = self.bridge_targets(context, &call, passed) else { return true };
+        let Some(targets) = self.bridge_targets(context, source, &call, passed) else { return true };
         let requester = Requester::of(passed.account, passed.reply, &call);
         let answerer = targets.answerer.and_then(|id| self.peers.hello(id));
         let is_behind = self.requests.delayed.put_off.contains_key(&passed.account);

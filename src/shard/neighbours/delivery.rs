@@ -59,6 +59,9 @@ impl Router {
         remote: &RemoteInterest,
         chosen: &[Recipient<'_>],
     ) -> bool {
+        let lacks_bridge = transit.publisher.request.is_some() && !self.config.info.jetstream;
+        let noted = lacks_bridge.then(|| self.note_relay(transit, remote));
+        let transit = Transit { publisher: noted.as_ref().unwrap_or(transit.publisher), ..transit };
         let reached = remote.plain.iter().filter(|holder| transit.provenance.may_reach(holder));
         let plain = reached.map(|holder| (&*holder.descriptor, None));
         if chosen.is_empty() {
@@ -120,7 +123,7 @@ impl Router {
             let names_request = publisher.request.is_some() || RequestId::split(&queues).1.len() < queues.len();
             if names_request && descriptor.settings.takes_request_ids {
                 // An edge with a restricted remote bridges for itself. The hub would send the request back to it.
-                let is_relayed = path.is_some_and(|path| path.concerns(message))
+                let is_relayed = self.config.info.jetstream && path.is_some_and(|path| path.concerns(message))
                     || descriptor.side == Side::Route && publisher.request.is_some_and(RequestId::is_relayed);
                 let name = || RequestId::name(publisher.request.map(|id| id.relayed(is_relayed)));
                 queues.insert(0, request_names[usize::from(is_relayed)].get_or_init(name));

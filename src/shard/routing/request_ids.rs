@@ -11,9 +11,11 @@ use std::num::NonZeroU64;
 
 use data_encoding::HEXLOWER;
 
+use super::account::remote::RemoteInterest;
 use super::deliver::{Publisher, Transit};
-use crate::shard::neighbours::descriptor::Side;
+use crate::shard::neighbours::descriptor::{NeighbourDescriptor, Side};
 use crate::shard::service::purpose::is_for_all_servers;
+use crate::shard::service::request_path::Toward;
 use crate::shard::{Local, Router};
 
 const PREFIX: &[u8] = b"_request_";
@@ -67,6 +69,20 @@ impl RequestId {
 }
 
 impl Router {
+    /// A server without JetStream cannot bridge. So it tells its cluster that a request is relayed if its own remote takes that to
+    /// the hub; the others bridge the rest.
+    #[cold]
+    pub(crate) fn note_relay(&self, transit: Transit<'_>, remote: &RemoteInterest) -> Publisher {
+        let Transit { publisher, message, provenance, .. } = transit;
+        let carries = |hub: &NeighbourDescriptor| {
+            let is_left = hub.request_path().is_some_and(|path| path.leaves_to_bridge(Toward::Hub, message));
+            hub.side == Side::Hub && hub.shares_jetstream() && !is_left
+        };
+        let is_carried = is_for_all_servers(message.destination())
+            && remote.plain.iter().any(|holder| provenance.may_reach(holder) && carries(&holder.descriptor));
+        Publisher { request: publisher.request.map(|id| id.relayed(id.is_relayed() || is_carried)), ..*publisher }
+    }
+
     /// The publisher of a message, with a new id if that is due.
     pub(super) fn identify(&self, local: &Local, transit: Transit<'_>) -> Publisher {
         let Transit { account, publisher, message, provenance } = transit;

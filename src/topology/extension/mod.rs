@@ -107,6 +107,12 @@ pub(super) struct Extension {
     tunnels: RefCell<BTreeMap<u64, Tunnel>>,
 }
 
+impl Terms {
+    pub(super) fn domain(&self) -> &str {
+        self.jetstream.as_ref().map_or("", |jetstream| &jetstream.domain)
+    }
+}
+
 impl JetStreamId {
     /// That of this server, or else of its cluster.
     pub(super) fn of(node: &Node) -> Option<Self> {

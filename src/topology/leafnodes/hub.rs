@@ -438,6 +438,7 @@ fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
         version: connect.version,
         cluster: connect.cluster,
         domain: connect.domain,
+        hub_domain: String::new(),
         headers: connect.headers,
         protocol: connect.protocol,
         compression,

@@ -32,6 +32,8 @@ pub(super) struct Peer {
     pub(super) cluster: String,
     /// The domain of its JetStream.
     pub(super) domain: String,
+    /// At a leafnode, that of the hub's whole cluster. A server without JetStream names none itself.
+    pub(super) hub_domain: String,
     pub(super) headers: bool,
     /// The version of the protocol that it speaks.
     pub(super) protocol: i32,
@@ -98,7 +100,11 @@ impl Peer {
         };
         let imports = rules(&self.permitted.imports, &self.denied.imports);
         let exports = rules(&self.permitted.exports, &self.denied.exports);
-        if requests && has_bridge { RequestPath::new(&self.domain, &imports, &exports) } else { RequestPath::default() }
+        if requests && has_bridge {
+            RequestPath::new(&self.hub_domain, &imports, &exports)
+        } else {
+            RequestPath::default()
+        }
     }
 
     /// The same, if it leads from an edge to the hub, as far as the edge can tell.

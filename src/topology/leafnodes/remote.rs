@@ -205,6 +205,7 @@ impl Keeper {
             version: String::new(),
             cluster: info.cluster,
             domain: info.domain,
+            hub_domain: self.terms.domain().to_owned(),
             headers,
             protocol,
             compression: agreement.name(),
@@ -255,6 +256,7 @@ impl Keeper {
                         joined.renew();
                     }
                     self.terms = info.extension.unwrap_or_default();
+                    self.terms.domain().clone_into(&mut joined.peer.hub_domain);
                 }
                 Some(Event::Error(text)) if self.is_delayed_by(&joined.label, &text) => return CloseReason::ParseError,
                 Some(Event::Closed(CloseReason::LoopDetected)) => self.delay = LONG_DELAY,

@@ -173,6 +173,32 @@ fn a_remote_passes_requests_either_with_the_domain_or_without() {
     }
 }
 
+#[test]
+fn a_remote_leads_to_a_server_without_jetstream_and_so_without_the_domain() {
+    let remote = (0, "A", r#"deny_imports: ["purged.>"], deny_exports: ["purged.>"]"#);
+    let mut cluster = layout(&[&[(1, "SYS", ""), remote]], &[]);
+    for server in 1..4 {
+        *cluster.settings(server).jetstream.get_or_insert_default() += "\ndomain: one";
+    }
+    cluster.settings(0).jetstream = None;
+    assert_all_reach_all(cluster, 4, "$JS.one.API", &[2, 3], "");
+}
+
+#[test]
+fn a_server_of_an_edge_has_no_jetstream_and_other_rules() {
+    let (free, restricted) = ((0, "A", ""), (0, "A", r#"deny_imports: ["purged.>"]"#));
+    for (of_first, of_second) in [(free, restricted), (restricted, free)] {
+        let mut cluster = layout(&[&[SYSTEM, of_first], &[SYSTEM, of_second]], &[]);
+        let routes = [3, 4].map(|server| format!("nats://127.0.0.1:{}", cluster.settings(server).route_port));
+        for server in [3, 4] {
+            let settings = cluster.settings(server);
+            (settings.cluster, settings.cluster_name, settings.routes) = (Some(String::new()), "E", routes.to_vec());
+        }
+        cluster.settings(4).jetstream = None;
+        assert_each_runs_once(&start(cluster, 5, &[1]), (4, API), 1, "");
+    }
+}
+
 /// The bridge takes longer than the remote, so a bridged purge would erase them.
 #[test]
 fn publishes_stay_behind_a_purge_that_a_restricted_remote_passes() {
