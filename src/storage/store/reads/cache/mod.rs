@@ -201,6 +201,11 @@ impl Cache {
             .any(|kind| self.entries.chunk(kind, position).is_some())
     }
 
+    /// The same, if it was written or used, and not only read ahead.
+    pub(in crate::storage::store) fn holds_batch(&mut self, position: Position) -> bool {
+        self.entries.chunk(entries::Kind::Batch, position).is_some()
+    }
+
     /// Where what comes next should be read ahead.
     pub(in crate::storage::store) fn take_leads(&mut self) -> Vec<Position> {
         std::mem::take(&mut self.leads)

@@ -202,7 +202,8 @@ impl Store {
 impl IndexReader<'_> {
     /// The messages among `seqs` of the span in which they begin, with their times, if that costs less than reading them.
     fn list(&mut self, of: StreamId, block: &Block, seqs: RangeInclusive<u64>) -> Indexed<Box<Matches>> {
-        if block.position.is_none_or(|position| self.cache.holds(position)) {
+        // Using what is read ahead would have more read ahead, to the end of the stream.
+        if block.position.is_none_or(|position| self.cache.holds_batch(position)) {
             return Indexed::Unknown;
         }
         let stream = &self.streams.existing(of).stream;
