@@ -115,6 +115,8 @@ pub(in crate::sim) struct Disk {
     /// The format of the store has been raised for compressed runs.
     pub(in crate::sim) allows_compression: bool,
     pending: Vec<Request>,
+    /// Writes of indexes stay pending.
+    pub(in crate::sim) stalls_index_writes: bool,
     pub(in crate::sim) faults: Faults,
     /// Every read of this file fails in this way.
     pub(in crate::sim) broken: Option<(Slot, DiskFault)>,
@@ -137,6 +139,7 @@ impl Disk {
             note: None,
             allows_compression: false,
             pending: Vec::new(),
+            stalls_index_writes: false,
             faults: Faults::default(),
             broken: None,
             capacity: u64::MAX,
@@ -191,10 +194,14 @@ impl Disk {
 
     /// Carries out one of the requests.
     pub(in crate::sim) fn step(&mut self) -> Option<(RequestId, Outcome)> {
-        if self.pending.is_empty() {
+        let is_stalled = |request: &Request| {
+            self.stalls_index_writes && matches!(request, Request::Index { task: IndexTask::Write(_), .. })
+        };
+        if self.pending.iter().all(is_stalled) {
             return None;
         }
-        let index = self.rng.usize(..self.pending.len());
+        let mut chosen = std::iter::repeat_with(|| self.rng.usize(..self.pending.len()));
+        let index = chosen.find(|index| !is_stalled(&self.pending[*index]))?;
         let request = self.pending.swap_remove(index);
         Some(self.carry_out(request))
     }

@@ -208,7 +208,12 @@ fn indexes_answer_as_the_model_does() {
 
 /// About 6 MiB in one stream, in which each of 1000 subjects has 10 messages, and a hundredth of that in another.
 fn aged() -> World {
+    aged_with(|_| {})
+}
+
+fn aged_with(prepare: impl FnOnce(&mut World)) -> World {
     let mut world = World::with_streams(0, Faults::default(), [Config::default(), Config::default()]);
+    prepare(&mut world);
     world.options.cache_bytes = 64 << 20;
     for number in 0..10_000 {
         world.put(0, subject(number % 1000), 600);
@@ -239,6 +244,23 @@ fn a_question_reads_little_more_than_it_concerns() {
     });
     assert!(purge <= 200 * KIB, "{purge}");
     assert_eq!(world.store.state(of), Ok(Some(world.streams[0].now.state())));
+}
+
+#[test]
+fn indexes_are_built_and_used_while_the_disk_has_no_time_for_their_files() {
+    let mut world = aged_with(|world| world.disk.stalls_index_writes = true);
+    world.idle();
+    world.store.cache.clear();
+    let (of, before) = (world.streams[0].of, world.disk.bytes_read);
+    (1..=200).for_each(|nth| assert!(world.get(of, nth * 47).is_some()));
+    assert_eq!(world.consume(0, &[subject(7)], 100).len(), 9);
+    let read = world.disk.bytes_read - before;
+    assert!(read <= 2 << 20 && !world.disk.an_index_contains(subject(0).as_bytes()), "{read}");
+
+    world.disk.stalls_index_writes = false;
+    world.idle();
+    world.store.cache.clear();
+    assert!(world.get(of, 47).is_some() && world.disk.index_reads > 0, "the files have taken the place of memory");
 }
 
 #[test]

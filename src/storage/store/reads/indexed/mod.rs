@@ -23,7 +23,7 @@ use bytes::Bytes;
 pub(in crate::storage::store) use self::selection::{Matches, Selected, Selection};
 use self::slices::SliceRead;
 pub use self::upkeep::Indexing;
-use self::upkeep::{Chore, Upkeep};
+use self::upkeep::{Chore, Origin, Upkeep};
 use super::Reader;
 use super::cache::{Cache, IndexItem};
 use crate::storage::log::index::{Bloom, Directory, Part, Slice};
@@ -92,6 +92,7 @@ enum Awaited {
 #[derive(Debug)]
 enum Job {
     Chore(Chore),
+    Build(Origin),
     Parts { index: Index, offset: u32, parts: Vec<Part>, kind: PartKind },
     Slices(SliceRead),
 }
@@ -160,6 +161,7 @@ impl IndexReader<'_> {
         };
         match self.indexes.jobs.remove(&id).expect("the caller has asked") {
             Job::Chore(chore) => self.index_chore_ended(chore, has_failed, read),
+            Job::Build(origin) => self.index_built(origin, read),
             Job::Parts { index, offset, parts, kind } => self.parts_read(index, offset, &parts, &kind, &read),
             Job::Slices(slices) => self.slices_read(slices, &read),
         }
@@ -177,6 +179,11 @@ impl IndexReader<'_> {
         let Some(slot) = self.log.slot_of(index.segment) else { return Indexed::Unknown };
         let is_new = |part: &Part| self.indexes.wait_for(index.segment, Awaited::Part(*part), waiter);
         let wanted: Vec<Part> = parts.iter().copied().filter(is_new).collect();
+        if let Some(content) = self.indexes.upkeep.unwritten(index.segment) {
+            self.parts_read(index, 0, &wanted, kind, &content);
+            (self.agenda.has_found, self.agenda.needs_turn) = (true, true);
+            return Indexed::Wait;
+        }
         // A small cache would not keep one part until another has come.
         let at_once = !self.cache.is_roomy();
         for parts in wanted.chunk_by(|one, next| at_once || is_near(&one.blocks(), &next.blocks())) {

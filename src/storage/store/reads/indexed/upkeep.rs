@@ -8,6 +8,9 @@
 //! | less than 32 MiB | each sealed segment that has messages |
 //! | more | a sealed segment that is still in memory, or whose index a reader has missed |
 //!
+//! A segment leaves memory soon, while a request to a busy volume may take long. So a build from memory waits for no disk: it runs
+//! beside one that reads, and an index is used from memory until its file is written.
+//!
 //! No index is written on a disk that is nearly full, and those that are there make room.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +27,8 @@ const QUIET_BYTES_PER_SECOND: u64 = 1 << 20;
 const BUSY_BYTES_PER_SECOND: u64 = 32 << 20;
 /// Indexes are built while messages have this much room, and removed while they have less than a quarter of it.
 const ROOM_BYTES: usize = 128 << 20;
+/// No build begins while indexes of so many bytes wait for their files.
+const UNWRITTEN_BYTES_MAX: usize = 4 << 20;
 /// After so many failures a segment stays without an index until the next start.
 const FAILURES_MAX: u8 = 3;
 
@@ -49,7 +54,11 @@ pub(super) struct Upkeep {
     unchecked: BTreeSet<SegmentNo>,
     segments: BTreeMap<SegmentNo, State>,
     file_bytes: u64,
-    /// Checks, builds, writes and removals that are under way.
+    /// The content of the indexes that are in no file yet.
+    unwritten: BTreeMap<SegmentNo, Bytes>,
+    /// The segments whose indexes are being built, by [`Origin`].
+    building: [Option<SegmentNo>; 2],
+    /// Checks, writes and removals that are under way.
     chores: usize,
     /// Bytes that the log has written since the beginning of the interval, and per second in the one before.
     written: u64,
@@ -71,13 +80,25 @@ struct State {
     failures: u8,
 }
 
+/// Where a build finds most of its segment.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Origin {
+    Memory,
+    Disk,
+}
+
 #[derive(Debug)]
 pub(super) enum Chore {
     ReadHeader(SegmentNo),
     ReadLastBatch(SegmentNo, Header),
-    Build(SegmentNo),
-    Write(SegmentNo, Slot, Header),
+    Write(Index, Slot),
     Remove,
+}
+
+impl State {
+    fn take_file(&mut self) -> Option<(Slot, u32)> {
+        self.file.take().inspect(|_| self.header = None)
+    }
 }
 
 impl Upkeep {
@@ -97,20 +118,32 @@ impl Upkeep {
         self.index_of(index.segment) == Some(index)
     }
 
-    /// How urgently a segment needs an index, if it is to get one now.
-    fn need(&self, segment: &OpenSegment, is_sealed: bool, is_in_memory: impl Fn() -> bool) -> Option<bool> {
+    /// The content of an index that has no file yet.
+    pub(super) fn unwritten(&self, segment: SegmentNo) -> Option<Bytes> {
+        self.unwritten.get(&segment).cloned()
+    }
+
+    /// A segment has no index that can be used any more.
+    fn discard(&mut self, segment: SegmentNo) {
+        self.unwritten.remove(&segment);
+        self.segments.entry(segment).and_modify(|state| state.header = None);
+    }
+
+    fn is_missed(&self, segment: SegmentNo) -> bool {
+        self.segments.get(&segment).is_some_and(|state| state.is_missed)
+    }
+
+    /// Whether a segment has enough that no index covers.
+    fn needs_index(&self, segment: &OpenSegment, is_sealed: bool) -> bool {
         let none = State::default();
-        let State { header, is_missed, failures, .. } = self.segments.get(&segment.segment).unwrap_or(&none);
+        let State { header, failures, .. } = self.segments.get(&segment.segment).unwrap_or(&none);
         let indexed = header.map_or(0, |header| header.end);
         let is_due = match is_sealed {
-            true => {
-                header.is_none_or(|header| !header.is_final(segment.end))
-                    && (*is_missed || self.rate < BUSY_BYTES_PER_SECOND || is_in_memory())
-            }
+            true => header.is_none_or(|header| !header.is_final(segment.end)),
             false if self.rate >= QUIET_BYTES_PER_SECOND => false,
             false => segment.end.saturating_sub(indexed) >= self.indexing.bytes_min.max(indexed / 8),
         };
-        (is_due && segment.live > 0 && *failures < FAILURES_MAX).then_some(*is_missed)
+        is_due && segment.live > 0 && *failures < FAILURES_MAX && !self.building.contains(&Some(segment.segment))
     }
 }
 
@@ -131,21 +164,24 @@ impl IndexReader<'_> {
     /// The log has a segment no longer.
     pub(in crate::storage::store) fn remove_index(&mut self, segment: SegmentNo) {
         self.indexes.upkeep.unchecked.remove(&segment);
+        self.indexes.upkeep.unwritten.remove(&segment);
         if let Some((slot, _)) = self.indexes.upkeep.segments.remove(&segment).and_then(|state| state.file) {
             self.begin_chore(slot, IndexTask::Remove, Chore::Remove);
             self.indexes.count_index_bytes(self.log);
         }
     }
 
-    /// Begins the next chore, if it is time. Returns when to call again at the latest.
+    /// Begins the next chore and builds, if it is time. Returns when to call again at the latest.
     pub(in crate::storage::store) fn tend_indexes(&mut self, now: &Clock, may_write: bool) -> Option<Tick> {
         self.indexes.scanned_bytes = 0;
         let upkeep = &mut self.indexes.upkeep;
-        if upkeep.chores > 0 || !may_write {
+        if !may_write {
             return None;
         }
         if let Some(segment) = upkeep.unchecked.last().copied() {
-            self.check_index(segment);
+            if upkeep.chores == 0 {
+                self.check_index(segment);
+            }
             return None;
         }
         let interval = upkeep.indexing.interval_ns;
@@ -162,40 +198,72 @@ impl IndexReader<'_> {
         }
         let next = (upkeep.looks_again || upkeep.written > 0).then_some(upkeep.interval_began + interval);
         let lacks_room = upkeep.file_bytes > 0 && self.log.room_for_messages() < ROOM_BYTES / 4;
-        if std::mem::take(&mut upkeep.has_news) || lacks_room {
+        let has_news = std::mem::take(&mut upkeep.has_news);
+        if (has_news || lacks_room) && upkeep.chores == 0 {
             self.begin_next_chore();
+        }
+        if has_news {
+            self.begin_builds();
         }
         next
     }
 
+    /// Writes an index, or removes one to make room. Such work shares a thread with the making of segments, so only one waits there.
     fn begin_next_chore(&mut self) {
         let upkeep = &mut self.indexes.upkeep;
         let room = self.log.room_for_messages();
-        if room < ROOM_BYTES / 4 {
-            if let Some(state) = upkeep.segments.values_mut().find(|state| state.file.is_some())
-                && let Some((slot, _)) = state.file.take()
-            {
-                state.header = None;
-                self.begin_chore(slot, IndexTask::Remove, Chore::Remove);
-                self.indexes.count_index_bytes(self.log);
-            }
-        } else if room >= ROOM_BYTES {
-            let needs = self.log.segments().filter_map(|segment| {
-                let source = self.log.index_source(segment.segment)?;
-                // What dies as fast as it is written is not worth it.
-                let is_in_memory = || {
-                    let cached = self.cache.batches(segment.segment).map(|(_, batch)| batch.len() as u64).sum::<u64>();
-                    cached >= u64::from(segment.end) / 4 * 3 && segment.live >= u64::from(segment.end) / 2
-                };
-                Some((upkeep.need(&segment, source.is_sealed, is_in_memory)?, segment.slot, source))
-            });
+        // What is to be erased must not be written once more.
+        let is_unwanted = |segment: &SegmentNo| room < ROOM_BYTES || self.log.index_source(*segment).is_none();
+        for segment in Vec::from_iter(upkeep.unwritten.keys().copied().filter(is_unwanted)) {
+            upkeep.discard(segment);
+        }
+        if room < ROOM_BYTES / 4
+            && let Some((slot, _)) = upkeep.segments.values_mut().find_map(State::take_file)
+        {
+            self.begin_chore(slot, IndexTask::Remove, Chore::Remove);
+        } else if let Some((&segment, content)) = upkeep.unwritten.last_key_value() {
+            // The newest lives longest.
+            let (content, slot) = (content.clone(), self.log.slot_of(segment).expect("it has a source"));
+            let index = upkeep.index_of(segment).expect("the content goes with the header");
+            upkeep.segments.entry(segment).or_default().file = Some((slot, content.len() as u32));
+            self.begin_chore(slot, IndexTask::Write(content), Chore::Write(index, slot));
+        } else {
+            return;
+        }
+        self.indexes.count_index_bytes(self.log);
+    }
+
+    fn begin_builds(&mut self) {
+        let Indexes { upkeep, waiters, jobs, .. } = &mut *self.indexes;
+        let unwritten_bytes = upkeep.unwritten.values().map(Bytes::len).sum::<usize>();
+        if self.log.room_for_messages() < ROOM_BYTES || unwritten_bytes >= UNWRITTEN_BYTES_MAX {
+            return;
+        }
+        let mut chosen: [Option<(bool, Slot, Source)>; 2] = [None, None];
+        for open @ OpenSegment { segment, slot, end, live, .. } in self.log.segments() {
+            let source = self.log.index_source(segment).filter(|source| upkeep.needs_index(&open, source.is_sealed));
+            let Some(source) = source.filter(|_| !waiters.contains_key(&(segment, Awaited::Check))) else { continue };
+            let cached = self.cache.batches(segment).map(|(_, batch)| batch.len() as u64).sum::<u64>();
+            let origin = if cached >= u64::from(end) / 4 * 3 { Origin::Memory } else { Origin::Disk };
+            // What dies as fast as it is written is not worth it.
+            let is_cheap = matches!(origin, Origin::Memory) && live >= u64::from(end) / 2;
+            let (is_missed, best) = (upkeep.is_missed(segment), &mut chosen[origin as usize]);
             // The last of equals is the newest, which lives longest.
-            if let Some((_, slot, source)) = needs.max_by_key(|(is_missed, ..)| *is_missed) {
-                let (segment, batches) = (source.segment, self.cache.batches(source.segment));
-                let source =
-                    Source { batches: batches.map(|(offset, batch)| (offset, batch.clone())).collect(), ..source };
-                self.begin_chore(slot, IndexTask::Build(source), Chore::Build(segment));
+            if (is_missed || is_cheap || upkeep.rate < BUSY_BYTES_PER_SECOND)
+                && best.as_ref().is_none_or(|(was_missed, ..)| is_missed >= *was_missed)
+            {
+                *best = Some((is_missed, slot, source));
             }
+        }
+        for (origin, chosen) in [Origin::Memory, Origin::Disk].into_iter().zip(chosen) {
+            let building = &mut upkeep.building[origin as usize];
+            let Some((_, slot, source)) = chosen.filter(|_| building.is_none()) else { continue };
+            let batches = self.cache.batches(*building.insert(source.segment));
+            let source = Source { batches: batches.map(|(offset, batch)| (offset, batch.clone())).collect(), ..source };
+            jobs.insert(
+                self.log.ask_index(slot, IndexTask::Build(source), &mut self.agenda.requests),
+                Job::Build(origin),
+            );
         }
     }
 
@@ -226,13 +294,14 @@ impl IndexReader<'_> {
                 let is_its = header.last_batch.is_some_and(|(_, crc)| head_crc_of(&read) == Some(crc));
                 self.index_checked(segment, is_its.then_some(header));
             }
-            Chore::Build(segment) => self.index_built(segment, read),
-            Chore::Write(segment, slot, header) => match self.indexes.upkeep.segments.get_mut(&segment) {
-                Some(state) if has_failed => state.failures += 1,
-                Some(state) => (state.header, state.is_missed) = (Some(header), false),
-                None => self.begin_chore(slot, IndexTask::Remove, Chore::Remove),
-            },
-            Chore::Remove => {}
+            Chore::Write(index, slot) if !self.indexes.upkeep.segments.contains_key(&index.segment) => {
+                self.begin_chore(slot, IndexTask::Remove, Chore::Remove);
+            }
+            Chore::Write(index, _) if has_failed => self.indexes.distrust(index),
+            Chore::Write(index, _) if self.indexes.upkeep.is_current(index) => {
+                self.indexes.upkeep.unwritten.remove(&index.segment);
+            }
+            Chore::Write(..) | Chore::Remove => {}
         }
     }
 
@@ -262,17 +331,19 @@ impl IndexReader<'_> {
         self.wake_for(segment, Awaited::Check);
     }
 
-    fn index_built(&mut self, segment: SegmentNo, content: Bytes) {
-        // What is to be erased must not be written once more.
-        let Some(slot) = self.log.slot_of(segment).filter(|_| self.log.index_source(segment).is_some()) else { return };
-        let state = self.indexes.upkeep.segments.entry(segment).or_default();
+    pub(super) fn index_built(&mut self, origin: Origin, content: Bytes) {
+        let upkeep = &mut self.indexes.upkeep;
+        let segment = upkeep.building[origin as usize].take().expect("a build has ended");
+        upkeep.has_news = true;
+        if self.log.index_source(segment).is_none() {
+            return;
+        }
+        let state = upkeep.segments.entry(segment).or_default();
         match self.log.parse_index_header(segment, &content) {
             None => state.failures += 1,
-            Some(_) if self.log.room_for_messages() < ROOM_BYTES => {}
             Some(header) => {
-                (state.header, state.file) = (None, Some((slot, header.file_bytes())));
-                self.begin_chore(slot, IndexTask::Write(content), Chore::Write(segment, slot, header));
-                self.indexes.count_index_bytes(self.log);
+                (state.header, state.is_missed) = (Some(header), false);
+                upkeep.unwritten.insert(segment, content);
             }
         }
     }
@@ -287,13 +358,14 @@ impl Indexes {
         }
     }
 
-    /// An index does not say what its checksums or the segment do, or cannot be read.
+    /// An index does not say what its checksums or the segment do, or cannot be read or written.
     pub(super) fn distrust(&mut self, index: Index) {
         let upkeep = &mut self.upkeep;
         if upkeep.is_current(index)
             && let Some(state) = upkeep.segments.get_mut(&index.segment)
         {
-            (state.header, state.failures, upkeep.has_news) = (None, state.failures.saturating_add(1), true);
+            (state.failures, upkeep.has_news) = (state.failures.saturating_add(1), true);
+            upkeep.discard(index.segment);
         }
     }
 
