@@ -130,7 +130,7 @@ use crate::shard::memory::{Figures, Use};
 use crate::shard::service::{Backpressure, Outbox, ServiceMessage, Surroundings};
 use crate::storage::log::{Durable, LogId, Pending, StreamId};
 use crate::storage::replication::Groups;
-use crate::storage::store::{Barrier, ConsumerKey, Store};
+use crate::storage::store::{Barrier, ConsumerKey, StateQuery, Store};
 use crate::storage::stream::{Draft, Marked};
 
 /// What a home needs to carry out a request.
@@ -287,7 +287,7 @@ enum Task {
         gather: u64,
         index: u32,
         of: StreamId,
-        barrier: Barrier,
+        query: StateQuery,
     },
     Pull(Box<Asked>),
     Reset(Box<consumers::resets::Reset>),
@@ -569,7 +569,7 @@ impl Home {
                 self.consumer_handler().consumer_list(context, requester, of, offset)
             }
             Task::Answer(held) => self.consumer_handler().release_answer(context, held),
-            Task::Describe { gather, index, of, barrier } => self.describe(context, gather, index, of, barrier),
+            Task::Describe { gather, index, of, query } => self.describe(context, gather, index, of, query),
             Task::LetDeliver(key, pending) if context.is_committed(key.stream, pending) => {
                 self.consumers.let_deliver(key)
             }

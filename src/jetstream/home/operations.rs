@@ -23,7 +23,8 @@ use crate::storage::consumer::{
 use crate::storage::log::{Durable, Message, Pending, StreamId, Urgency};
 use crate::storage::replication::{Birth, Members};
 use crate::storage::store::{
-    self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, Store, Values,
+    self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, StateQuery, Store,
+    Values,
 };
 use crate::storage::stream::{self, Admitted, BatchRefused, Inbound, Purge, Purged, RefusalReason, Refused, State};
 
@@ -201,6 +202,7 @@ forward! {
     fn first_since(of: StreamId, time: Time) -> Option<u64> => reader();
     fn search_since(of: StreamId, time: Time) -> Option<Result<u64, ReadError>> => reader();
     fn state_after(of: StreamId, barrier: &mut Barrier) -> Result<Option<State>, NotFound>;
+    fn reported_state(now: &Clock, of: StreamId, query: &mut StateQuery) -> Result<Option<State>, NotFound>;
     fn is_current(of: StreamId, barrier: &mut Barrier) -> bool;
     fn has_acknowledged(of: StreamId, barrier: &mut Barrier) -> bool;
     fn consumer_info(key: ConsumerKey) -> Option<consumer::Info> => streams;

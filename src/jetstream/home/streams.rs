@@ -27,7 +27,7 @@ use crate::jetstream::catalog::{self, Command, ReplicaCommand, is_channel};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::jetstream::reply_address;
 use crate::storage::log::{Pending, StreamId};
-use crate::storage::store::Barrier;
+use crate::storage::store::StateQuery;
 use crate::storage::stream::{
     Purge, Purged, RefusalReason, Refused, Retention, Scanned, Stamp, State, Stream, SubjectScan,
 };
@@ -49,7 +49,7 @@ pub(super) struct InfoOptions {
     did_create: bool,
     /// The configuration that the request has met or made: a later one may not be committed when the answer leaves.
     config: Option<Arc<StreamConfig>>,
-    barrier: Barrier,
+    query: StateQuery,
     /// What the answer waits for beside the stream itself.
     after: Pending,
     /// The state at the moment when the subjects began to be listed.
@@ -314,7 +314,7 @@ impl Home {
             }
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
             Command::Describe { account, gather, index, name } => match self.streams.find(account, name.as_bytes()) {
-                Some(of) => self.describe(context, gather, index, of, Barrier::default()),
+                Some(of) => self.describe(context, gather, index, of, StateQuery::default()),
                 // It is coming in.
                 None => catalog::described(context.out, gather, index, b""),
             },
@@ -496,7 +496,8 @@ impl Home {
         of: StreamId,
         mut options: Box<InfoOptions>,
     ) {
-        let (Some(entry), Ok(state)) = (self.streams.get(of), context.store.state_after(of, &mut options.barrier))
+        let (Some(entry), Ok(state)) =
+            (self.streams.get(of), context.store.reported_state(context.now, of, &mut options.query))
         else {
             // The meta leader answers a creation or an update that a deletion has overtaken.
             if !reply_address::is_question(&requester.reply) {
@@ -553,13 +554,13 @@ impl Home {
         gather: u64,
         index: u32,
         of: StreamId,
-        mut barrier: Barrier,
+        mut query: StateQuery,
     ) {
         let Some(entry) = self.streams.get(of) else {
             return catalog::described(context.out, gather, index, b"");
         };
-        let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
-            return self.agenda.tasks.push(Task::Describe { gather, index, of, barrier });
+        let Ok(Some(state)) = context.store.reported_state(context.now, of, &mut query) else {
+            return self.agenda.tasks.push(Task::Describe { gather, index, of, query });
         };
         let info = self.streams.info(context, of, &entry.config, state);
         let info = serde_json::to_vec(&info).expect("plain strings and numbers always serialise");

@@ -6,7 +6,9 @@ use crate::base::clock::Clock;
 use crate::sim::seeds::{are_fixed, seeds};
 use crate::storage::consumer::{self, AckPolicy, Origin, Target};
 use crate::storage::log::{DiskFault, Durable, Message, Position, RECORD_BYTES_MAX, Slot, StreamId};
-use crate::storage::store::{Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Values};
+use crate::storage::store::{
+    Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, StateQuery, Values,
+};
 use crate::storage::stream::{self, Inbound, Purge, Rollup};
 
 fn run(seed: u64, faults: Faults) {
@@ -711,6 +713,54 @@ fn state_is_told_under_a_flood() {
         assert_eq!((state.messages, state.bytes, state.subjects), (KEYS, before.bytes, KEYS));
         assert!(state.first_time.is_some());
     }
+}
+
+/// With a small cache, the disk has no time to read for all that such a flood removes.
+#[test]
+fn state_is_reported_while_removals_outrun_the_disk() {
+    const KEPT: u64 = 20_000;
+    const STEP: u64 = 3000;
+    /// With the subject, and what each message counts for.
+    const SIZE: u64 = 131;
+    const MS: i64 = 1_000_000;
+    let by_count = stream::Config { max_messages: Some(KEPT), ..Default::default() };
+    let by_bytes = stream::Config { max_bytes: Some(KEPT * SIZE), ..Default::default() };
+    let mut inexact = 0;
+    for (seed, config) in (0..16).flat_map(|seed| [(seed, &by_count), (seed, &by_bytes)]) {
+        let mut world = World::new(seed, Faults::default(), Shape::Bare);
+        let of = world.store.create_stream(&Clock::at(world.now), config.clone(), b"").0;
+        let flood = |world: &mut World| {
+            for _ in 0..STEP {
+                world
+                    .store
+                    .publish(
+                        &Clock::at(world.now),
+                        of,
+                        &Inbound { subject: b"s", payload: &[0; 100], ..Default::default() },
+                    )
+                    .unwrap();
+            }
+            world.step();
+            world.now += 25 * MS;
+        };
+        (0..10).for_each(|_| flood(&mut world));
+        let (asked, mut query) = (world.now, StateQuery::default());
+        let state = (0..80).find_map(|_| {
+            flood(&mut world);
+            world.store.reported_state(&Clock::at(world.now), of, &mut query).unwrap()
+        });
+        let state = state.unwrap_or_else(|| panic!("seed {seed}: it is not told within two seconds"));
+        assert!(state.last_seq > 10 * STEP && state.first_time.is_some(), "seed {seed}: {state:?}");
+        assert!(
+            state.messages == state.last_seq + 1 - state.first_seq && state.bytes >= state.messages * SIZE,
+            "seed {seed}"
+        );
+        if state.bytes > state.messages * SIZE {
+            assert!(world.now - asked >= 1000 * MS, "seed {seed}: exact numbers are waited for");
+            inexact += 1;
+        }
+    }
+    assert!(inexact > 0, "the disk has always kept up");
 }
 
 /// The limit on bytes holds roughly also while the oldest messages of subjects are looked for.

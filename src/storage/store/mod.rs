@@ -96,6 +96,7 @@ pub(crate) use reads::search::Backwards;
 pub use reads::search::Search;
 pub use reads::views::Barrier;
 pub(crate) use reads::views::Hold;
+pub(crate) use reads::views::StateQuery;
 pub(crate) use replica::Progress as ReplicaProgress;
 pub use replica::repair::{RepairFigures, Supply, Supplying};
 pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};

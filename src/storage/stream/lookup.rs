@@ -330,6 +330,11 @@ impl Stream {
         stretch.filter(|stretch| stretch.entry.first_seq <= seq).map(|stretch| stretch.entry.position)
     }
 
+    /// A time that is known without a read, and is not after that of the first message.
+    pub(crate) fn earliest_time(&self) -> Option<Time> {
+        self.first_time.or_else(|| Some(self.places.index.stretch(self.first)?.entry.first_time))
+    }
+
     /// Whether a message is needed, and the batch at `batch` may hold its valid record (or the first part of it).
     #[must_use]
     pub(crate) fn is_valid_at(&self, seq: u64, batch: Position) -> bool {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use super::cache::DecodedRun;
 use super::{Fetched, Pattern, Reader, Reads};
+use crate::base::clock::{Clock, Tick};
 use crate::storage::log::{Message, Pending, Request, RequestId, SegmentNo, StreamId};
 use crate::storage::store::memory::Loan;
 use crate::storage::store::{Got, NotFound, ReadError, Store, Wake};
@@ -16,6 +17,9 @@ use crate::storage::stream::{Durability, Extent, Lookup, State};
 
 /// Gets may have reads of half as many bytes under way as the cache holds, and at least of so many.
 const GET_READS_BYTES_MIN: usize = 4 << 20;
+
+/// For so long a report waits for exact numbers, even if the stream falls further behind.
+const EXACT_WAIT_NS: i64 = 1_000_000_000;
 
 /// The reads that gets have begun and that are under way.
 #[derive(Debug, Default)]
@@ -43,6 +47,14 @@ impl GetReads {
 /// What one reader waits for. It is fixed when the reader first asks, so that steady traffic cannot put it off.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Barrier(Option<Pending>);
+
+/// What [`Store::reported_state`] keeps from one call to the next.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StateQuery {
+    barrier: Barrier,
+    /// Since when it waits, and the smallest backlog that the stream has had since.
+    waiting: Option<(Tick, u64)>,
+}
 
 /// Messages as they were at one moment, read in order. While it exists, cleaning gives no segment away that may hold
 /// them, unless the disk is full.
@@ -157,6 +169,30 @@ impl Store {
             self.wake_stream(of);
         }
         Ok(state)
+    }
+
+    /// As [`Store::state_after`], unless removals outrun the reads for them, as on a saturated volume: that need never end. Then
+    /// the bytes and subjects of removed messages still count, and the first time may be early.
+    pub(crate) fn reported_state(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        query: &mut StateQuery,
+    ) -> Result<Option<State>, NotFound> {
+        if let Some(state) = self.state_after(of, &mut query.barrier)? {
+            return Ok(Some(state));
+        }
+        let draft = &self.streams.existing(of).draft;
+        let (backlog, pending) = (draft.backlog(), draft.pending());
+        let (since, least) = query.waiting.get_or_insert((now.tick(), backlog));
+        *least = backlog.min(*least);
+        let is_outrun = backlog > *least && now.tick() >= *since + EXACT_WAIT_NS;
+        if !is_outrun || !self.has_passed(of, &mut query.barrier, pending) {
+            return Ok(None);
+        }
+        let stream = &self.streams.existing(of).stream;
+        let first_time = stream.earliest_time().filter(|_| stream.messages() > 0);
+        Ok(Some(State { first_time, ..stream.rough_state() }))
     }
 
     fn committed_state(&mut self, of: StreamId) -> Option<State> {

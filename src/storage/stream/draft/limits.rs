@@ -172,6 +172,12 @@ impl Draft {
         self.config.max_messages.is_some_and(|max| self.messages > max) && self.config.discard == Discard::Old
     }
 
+    /// About how many messages must go for their bytes.
+    pub(super) fn excess_messages(&self) -> u64 {
+        let max = self.config.max_bytes.filter(|_| self.has_too_many_bytes());
+        max.map_or(0, |max| (self.bytes - max) / (self.bytes / self.messages).max(1))
+    }
+
     /// Whether the oldest message must go for its bytes. Not known while any are owed; those that may belong to lost
     /// messages do not count.
     #[inline]

@@ -92,11 +92,12 @@ impl Draft {
     }
 
     /// If the block that the last settle has asked for is at the front of a stream whose limits remove there: the numbers from
-    /// its beginning on that are worth knowing.
+    /// its beginning on that are worth knowing, which include all that have gone unknown or are about to go.
     pub(crate) fn oldest_wanted(&self, stream: &Stream) -> Option<RangeInclusive<u64>> {
         let BlockSearch { block, target } = self.search.as_deref()?;
         let is_at_front = *target == Target::Head || *target == Target::Owed && block.from < self.first;
-        let upto = stream.last.min(block.from + stream.grain.head as u64 - 1);
+        let first_to_stay = self.first + self.excess_messages();
+        let upto = stream.last.min((block.from + stream.grain.head as u64).max(first_to_stay) - 1);
         (is_at_front && self.config.evicts_oldest()).then_some(block.from..=upto)
     }
 
@@ -196,6 +197,11 @@ impl Draft {
             }
         }
         (gone.values().sum::<u64>() == stream.owed.len()).then_some(state)
+    }
+
+    /// About how many messages have to be read for until it is settled.
+    pub(crate) fn backlog(&self) -> u64 {
+        self.owed.len() + self.excess_messages()
     }
 
     /// Whether all is decided that the limits demand, as far as that can be waited for, and every removed message has its

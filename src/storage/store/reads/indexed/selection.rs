@@ -183,9 +183,9 @@ impl Store {
     pub(in crate::storage::store) fn supply_oldest(&mut self, now: &Clock, of: StreamId, block: &Block) -> Indexed<()> {
         let slot = self.streams.existing(of);
         let Some(seqs) = slot.draft.oldest_wanted(&slot.stream) else { return Indexed::Unknown };
-        let (from, matches) = (*seqs.start(), known!(self.reader().by_index().list(of, block, seqs)));
+        let (from, matches) = (*seqs.start(), known!(self.reader().by_index().list(of, block, seqs.clone())));
         let stream = &self.streams.existing(of).stream;
-        let needed = matches.found.iter().filter(|(posting, _)| posting.seq >= from && stream.is_needed(posting.seq));
+        let needed = matches.within(seqs).iter().filter(|(posting, _)| stream.is_needed(posting.seq));
         let details = Vec::from_iter(needed.take(STEP_MATCHES).map_while(|it| matches.detail(it)));
         // A needed message that the index lacks is left to a read, which tells what has become of it.
         let last = details.last().map(|last| last.seq);
@@ -195,12 +195,15 @@ impl Store {
         self.writer().decide_unasked(now, of, |stream, draft, recorder| {
             draft.supply_upto(stream, now, upto, details, recorder);
         });
+        if matches.seqs.contains(&(upto + 1)) {
+            *self.streams.kept_matches(of) = Some(matches);
+        }
         Indexed::Known(())
     }
 }
 
 impl IndexReader<'_> {
-    /// The messages among `seqs` of the span in which they begin, with their times, if that costs less than reading them.
+    /// At least the messages among `seqs` of the span in which they begin, with their times, if that costs less than reading them.
     fn list(&mut self, of: StreamId, block: &Block, seqs: RangeInclusive<u64>) -> Indexed<Box<Matches>> {
         // Using what is read ahead would have more read ahead, to the end of the stream.
         if block.position.is_none_or(|position| self.cache.holds_batch(position)) {
@@ -217,6 +220,8 @@ impl IndexReader<'_> {
             stream.bytes() / stream.messages().max(1) * stream.needed_in(nearest..=*seqs.end().min(span.seqs.end()));
         // Postings are in the order of their subjects, so each list goes through the whole section.
         let pays = span.section.as_ref().is_some_and(|(directory, section)| directory.subject_bytes(section) <= bytes);
+        // A stream that has fallen behind its publishers would never catch up if it did so for each step.
+        let seqs = if seqs.end() - seqs.start() >= STEP_MATCHES as u64 { *seqs.start()..=u64::MAX } else { seqs };
         if pays && span.index.has_times { self.matches_in(of, &span, all, seqs) } else { Indexed::Unknown }
     }
 
