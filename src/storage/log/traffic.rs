@@ -32,6 +32,8 @@ const BACKGROUND_WAIT_NS_MAX: i64 = 500_000_000;
 
 /// What a byte of zeros is taken to cost: twice its time on a volume of 125 MB/s, as zeros also hold up commits.
 const ZERO_NS: u64 = 16;
+/// A commit to a file that is only allocated takes about so many flushes.
+const ALLOCATED_FLUSHES: u64 = 3;
 /// On any disk, zeroing pays for commits below the first size, and does not from the second on.
 const BULK_BYTES_MIN: u64 = 16 << 10;
 const BULK_BYTES_MAX: u64 = 256 << 10;
@@ -55,8 +57,8 @@ pub(super) struct VolumeTraffic {
     unqueued_ns: AtomicI64,
     /// Commits in flight, on a slow volume.
     in_flight: AtomicU64,
-    /// The sum of the usual commits of the logs that are not idle.
-    commit_bytes: AtomicU64,
+    /// The sum of [`LogTraffic::flush_bytes`] of the logs that are not idle.
+    flush_bytes: AtomicU64,
     /// Until when some log is busy, and up to when each kind of background work has used its rate, as [`Tick::nanos`].
     busy_until: AtomicU64,
     transfers_until: AtomicU64,
@@ -66,8 +68,10 @@ pub(super) struct VolumeTraffic {
 /// One log's part in that.
 #[derive(Debug, Default)]
 pub(super) struct LogTraffic {
-    /// A moving average of its commits, and what it has added to [`VolumeTraffic::commit_bytes`].
+    /// A moving average of its commits.
     commit_bytes: u64,
+    /// What that would be if they took one flush, as in a file with zeros; and what it has added to [`VolumeTraffic::flush_bytes`].
+    flush_bytes: u64,
     shared_bytes: u64,
     /// How many others were in flight when its commit began, if that is counted.
     commits_ahead: Option<u64>,
@@ -131,10 +135,13 @@ impl LogTraffic {
             volume.flush_ns.store(took_ns.max(1), Relaxed);
         }
         self.commit_bytes = (7 * self.commit_bytes + bytes) / 8;
-        let shared = if is_idle { 0 } else { self.commit_bytes };
+        // Commits are larger for taking longer. Beyond what files without zeros explain, the volume has no bytes to spare.
+        let quick_bytes = bytes * volume.flush_ns.load(Relaxed).unsigned_abs() / took_ns.max(1).unsigned_abs();
+        self.flush_bytes = (7 * self.flush_bytes + quick_bytes.max(bytes / ALLOCATED_FLUSHES)) / 8;
+        let shared = if is_idle { 0 } else { self.flush_bytes };
         let change = shared.wrapping_sub(std::mem::replace(&mut self.shared_bytes, shared));
         if change != 0 {
-            volume.commit_bytes.fetch_add(change, Relaxed);
+            volume.flush_bytes.fetch_add(change, Relaxed);
         }
         let ahead = self.leave(volume).filter(|_| bytes <= SMALL_BYTES);
         let pause_ns = ahead.map_or(self.pause_ns / 2, |ahead| self.next_pause_ns(volume, ahead, took_ns));
@@ -160,7 +167,8 @@ impl LogTraffic {
     /// and pay for the bytes of one commit each.
     pub(super) fn is_zeroing_worthwhile(&self, volume: &VolumeTraffic) -> bool {
         let bulk_bytes = (volume.flush_ns.load(Relaxed).unsigned_abs() / ZERO_NS).min(BULK_BYTES_MAX);
-        self.commit_bytes < BULK_BYTES_MIN || volume.commit_bytes.load(Relaxed) < bulk_bytes
+        self.commit_bytes < BULK_BYTES_MIN
+            || self.commit_bytes < BULK_BYTES_MAX && volume.flush_bytes.load(Relaxed) < bulk_bytes
     }
 }
 
@@ -237,6 +245,18 @@ mod tests {
     fn the_slower_a_flush_the_larger_the_commits_that_files_are_zeroed_for() {
         assert_eq!([8, 36, 300].map(|kib| zeroes(1, kib, 50)), [true, false, false]);
         assert_eq!([8, 36, 300].map(|kib| zeroes(1, kib, 10_000)), [true, true, false]);
+    }
+
+    #[test]
+    fn zeroing_is_taken_up_again_after_a_burst() {
+        let (volume, mut log) = (VolumeTraffic::default(), LogTraffic::default());
+        let mut zeroes_at = |megabytes_per_second: i64, took_ms: i64| {
+            let bytes = (megabytes_per_second * took_ms * 1000).unsigned_abs();
+            (0..100).for_each(|_| log.commit_flushed(&volume, Tick::new(0), bytes, took_ms * MS, false));
+            log.is_zeroing_worthwhile(&volume)
+        };
+        let steps = [(30, 2), (120, 60), (30, 7), (70, 2)];
+        assert_eq!(steps.map(|(rate, took_ms)| zeroes_at(rate, took_ms)), [true, false, true, false]);
     }
 
     #[test]
