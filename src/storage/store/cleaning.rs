@@ -272,7 +272,9 @@ impl Cleaning<'_> {
             }
         };
         if work.is_optional || !self.reader.log.is_short_of_space() {
-            let paused_until = now.tick() + load.pause_ns(bytes, self.cleaner.bytes_per_second, work.is_optional);
+            let misses = self.reader.cache.figures().misses;
+            let pace = if work.is_optional { self.cleaner.meter.with_readers(now, load, misses) } else { load };
+            let paused_until = now.tick() + pace.pause_ns(bytes, self.cleaner.bytes_per_second, work.is_optional);
             // A log that makes garbage has to keep up with it.
             let yields = work.is_optional || load == Load::Idle && self.reader.log.can_cleaning_wait(work.segment);
             let due = self.reader.log.charge_background(now.tick(), Background::Upkeep, if yields { bytes } else { 0 });

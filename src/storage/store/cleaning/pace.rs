@@ -6,6 +6,8 @@
 //! | light | the same | at a quarter of it |
 //! | idle | at four times that rate | the same |
 //!
+//! While readers wait for the disk, optional cleaning goes no faster than under a light load: it would take their core and their disk.
+//!
 //! Optional cleaning, and that of an idle log while it can wait, also [yields](Log::charge_background) to the busy logs of its volume.
 
 use crate::base::clock::{Clock, Tick};
@@ -41,6 +43,9 @@ pub(super) struct Meter {
     /// When the period began, and [`Log::publishing_ns`] then.
     period: Option<(Tick, i64)>,
     was_heavy: bool,
+    /// The misses of the cache, and until when the last one counts.
+    misses: u64,
+    readers_wait_until: Option<Tick>,
 }
 
 impl Meter {
@@ -56,5 +61,29 @@ impl Meter {
             (false, true) => Load::Light,
             (false, false) => Load::Idle,
         }
+    }
+
+    /// The load by which optional cleaning goes, given how often readers have waited for the disk so far.
+    pub(super) fn with_readers(&mut self, now: &Clock, load: Load, misses: u64) -> Load {
+        if std::mem::replace(&mut self.misses, misses) != misses {
+            self.readers_wait_until = Some(now.tick() + PERIOD_NS);
+        }
+        if load == Load::Idle && Some(now.tick()) < self.readers_wait_until { Load::Light } else { load }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_is_not_idle_for_a_period_after_a_reader_has_waited() {
+        let mut meter = Meter::default();
+        let mut load =
+            |periods: i64, load, misses| meter.with_readers(&Clock::at(1 + periods * PERIOD_NS), load, misses);
+        assert_eq!(load(0, Load::Idle, 0), Load::Idle);
+        assert_eq!([load(1, Load::Idle, 1), load(1, Load::Idle, 1)], [Load::Light; 2]);
+        assert_eq!(load(1, Load::Heavy, 2), Load::Heavy);
+        assert_eq!(load(2, Load::Idle, 2), Load::Idle);
     }
 }
