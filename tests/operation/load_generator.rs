@@ -247,6 +247,12 @@ fn every_everyday_workload_is_measured() {
         let workloads = Vec::from_iter(rows.filter_map(|row| row["scenario"].as_str()));
         assert_eq!(workloads, ["jobs", "services", "devices", "watchers", "gets", "listings"], "{report:#}");
     }
+    let values = |figure| {
+        let rows = report["rows"].as_array().expect("a list of rows").iter().filter(|row| row["figure"] == figure);
+        Vec::from_iter(rows.filter_map(|row| row["values"][0]["value"].as_f64()))
+    };
+    let (kernel, all) = (values("of it in the kernel"), values("CPU per operation"));
+    assert!(kernel.len() == all.len() && kernel.iter().zip(&all).all(|(kernel, all)| kernel <= all), "{report:#}");
 }
 
 #[test]

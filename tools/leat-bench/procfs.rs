@@ -133,6 +133,17 @@ pub(crate) struct Ticks {
     pub(crate) system: u64,
 }
 
+impl Ticks {
+    pub(crate) fn since(self, before: Self) -> Self {
+        Self { user: self.user.saturating_sub(before.user), system: self.system.saturating_sub(before.system) }
+    }
+
+    /// From 0 to 1.
+    pub(crate) fn kernel_part(self) -> f64 {
+        self.system as f64 / (self.user + self.system).max(1) as f64
+    }
+}
+
 /// Resident memory of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Memory {

@@ -30,10 +30,12 @@ const TAIL: Duration = Duration::from_millis(300);
 /// The keys of the costs of an operation.
 pub(crate) const CPU: &str = "server_cpu_us_per_operation";
 pub(crate) const WRITTEN: &str = "written_kib_per_operation";
+const KERNEL: &str = "server_kernel_us_per_operation";
 
 /// The figures of the table: key, name and unit.
-const FIGURES: [(&str, &str, &str); 4] = [
+const FIGURES: [(&str, &str, &str); 5] = [
     (CPU, "CPU per operation", "µs"),
+    (KERNEL, "of it in the kernel", "µs"),
     (WRITTEN, "written per operation", "KiB"),
     ("latency_p50_us", "p50", "µs"),
     ("latency_p99_us", "p99", "µs"),
@@ -103,15 +105,19 @@ async fn measure_on(cluster: &Cluster, job: &Job, workload: Workload) -> Outcome
     cluster.sync_stores()?;
 
     let probe = cluster.probe()?;
+    let ticks = || probe.ticks().ok_or_else(|| Failure::new("cannot read the servers' CPU time in /proc"));
+    let before = ticks()?;
     let (cpu_ns, written_bytes) = (probe.cpu_ns()?, cluster.written_bytes()?);
     let (operations, latency) = application.operate(window).await?;
     application.idle(TAIL).await?;
     let (cpu_ns, written_bytes) = (probe.cpu_ns()?.saturating_sub(cpu_ns), cluster.written_bytes()? - written_bytes);
+    let kernel_ns = cpu_ns as f64 * ticks()?.since(before).kernel_part();
     assets::await_cleanup(cluster, workload).await?;
 
     let (mut list, count) = (FigureList::default(), operations as f64);
     list.push("rate_per_s", "operations", "/s", Better::Neither, workload.rate() as f64);
     list.push(CPU, "servers' CPU per operation", "µs", Better::Less, cpu_ns as f64 / 1e3 / count);
+    list.push(KERNEL, "of it in the kernel", "µs", Better::Less, kernel_ns / 1e3 / count);
     list.push(WRITTEN, "written per operation", "KiB", Better::Less, written_bytes as f64 / 1024.0 / count);
     latency_figures(&latency, "latency", "due time to result", &mut list.0);
     let expected = operations * application.results_per_operation();

@@ -123,12 +123,12 @@ fn failed(server: &Server, reason: &str) -> State {
 }
 
 fn kernel_part(before: Ticks, after: Ticks) -> Option<Figure> {
-    let (user, system) = (after.user.checked_sub(before.user)?, after.system.checked_sub(before.system)?);
-    (user + system >= TICKS_MIN).then(|| Figure {
+    let ticks = after.since(before);
+    (ticks.user + ticks.system >= TICKS_MIN).then(|| Figure {
         key: KERNEL_PERCENT.to_owned(),
         name: "server CPU in the kernel".to_owned(),
         unit: "%",
-        value: 100.0 * system as f64 / (user + system) as f64,
+        value: 100.0 * ticks.kernel_part(),
         better: Better::Neither,
     })
 }
