@@ -135,7 +135,7 @@ fn a_full_follower_replaces_the_leader_that_it_blocks_while_the_other_is_down() 
         world.recover();
         is_replaced && seed.is_multiple_of(2)
     };
-    let replaced = Vec::from_iter(seeds(6).map(is_replaced));
+    let replaced = Vec::from_iter(seeds(12).map(is_replaced));
     assert!(replaced.contains(&true) || !are_fixed(), "no leader has resigned");
 }
 
