@@ -763,6 +763,26 @@ fn state_is_reported_while_removals_outrun_the_disk() {
     assert!(inexact > 0, "the disk has always kept up");
 }
 
+#[test]
+fn a_report_waits_for_a_backlog_that_shrinks() {
+    let mut world = World::new(0, Faults::default(), Shape::Bare);
+    let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
+    let message = Inbound { subject: b"s", ..Default::default() };
+    (0..200_000).for_each(|_| _ = world.store.publish(&Clock::at(world.now), of, &message).unwrap());
+    world.settle();
+    let config = stream::Config { max_messages: Some(10), ..Default::default() };
+    world.store.update_stream(&Clock::at(world.now), of, config, b"").unwrap();
+    let (asked, mut query) = (world.now, StateQuery::default());
+    let state = (0..2000).find_map(|_| {
+        world.store.publish(&Clock::at(world.now), of, &message).unwrap();
+        world.step();
+        world.now += 150_000_000;
+        world.store.reported_state(&Clock::at(world.now), of, &mut query).unwrap()
+    });
+    assert_eq!(state.map(|state| (state.messages, state.bytes)), Some((10, 310)));
+    assert!(world.now - asked > 1_500_000_000, "it had no reason to give up");
+}
+
 /// The limit on bytes holds roughly also while the oldest messages of subjects are looked for.
 #[test]
 fn crowded_subjects_do_not_suspend_the_other_limits() {

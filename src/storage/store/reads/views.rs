@@ -13,13 +13,13 @@ use crate::base::clock::{Clock, Tick};
 use crate::storage::log::{Message, Pending, Request, RequestId, SegmentNo, StreamId};
 use crate::storage::store::memory::Loan;
 use crate::storage::store::{Got, NotFound, ReadError, Store, Wake};
-use crate::storage::stream::{Durability, Extent, Lookup, State};
+use crate::storage::stream::{Backlog, Durability, Extent, Lookup, State};
 
 /// Gets may have reads of half as many bytes under way as the cache holds, and at least of so many.
 const GET_READS_BYTES_MIN: usize = 4 << 20;
 
-/// For so long a report waits for exact numbers, even if the stream falls further behind.
-const EXACT_WAIT_NS: i64 = 1_000_000_000;
+/// A report waits for exact numbers until the stream has fallen further behind over so long.
+const BACKLOG_PERIOD_NS: i64 = 1_000_000_000;
 
 /// The reads that gets have begun and that are under way.
 #[derive(Debug, Default)]
@@ -52,8 +52,9 @@ pub struct Barrier(Option<Pending>);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StateQuery {
     barrier: Barrier,
-    /// Since when it waits, and the smallest backlog that the stream has had since.
-    waiting: Option<(Tick, u64)>,
+    /// When the stream's backlog was last looked at.
+    seen: Option<(Tick, Backlog)>,
+    is_outrun: bool,
 }
 
 /// Messages as they were at one moment, read in order. While it exists, cleaning gives no segment away that may hold
@@ -171,7 +172,7 @@ impl Store {
         Ok(state)
     }
 
-    /// As [`Store::state_after`], unless removals outrun the reads for them, as on a saturated volume: that need never end. Then
+    /// As [`Store::state_after`], unless publishes outrun the reads for what they push out, as on a saturated volume: that need never end. Then
     /// the bytes and subjects of removed messages still count, and the first time may be early.
     pub(crate) fn reported_state(
         &mut self,
@@ -184,10 +185,11 @@ impl Store {
         }
         let draft = &self.streams.existing(of).draft;
         let (backlog, pending) = (draft.backlog(), draft.pending());
-        let (since, least) = query.waiting.get_or_insert((now.tick(), backlog));
-        *least = backlog.min(*least);
-        let is_outrun = backlog > *least && now.tick() >= *since + EXACT_WAIT_NS;
-        if !is_outrun || !self.has_passed(of, &mut query.barrier, pending) {
+        if let Some((_, before)) = query.seen.take_if(|(at, _)| now.tick() >= *at + BACKLOG_PERIOD_NS) {
+            query.is_outrun |= backlog.has_grown_since(&before);
+        }
+        query.seen.get_or_insert((now.tick(), backlog));
+        if !query.is_outrun || !self.has_passed(of, &mut query.barrier, pending) {
             return Ok(None);
         }
         let stream = &self.streams.existing(of).stream;

@@ -47,6 +47,7 @@ use self::purge::Gather;
 pub use self::queue::Changes;
 use self::queue::Queue;
 use self::recount::Recount;
+pub(crate) use self::settle::Backlog;
 use self::settle::BlockSearch;
 pub(crate) use self::settle::SubjectSearch;
 use super::change::Change;

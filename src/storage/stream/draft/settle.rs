@@ -54,6 +54,21 @@ pub(crate) struct SubjectSearch {
     pub(crate) is_backward: bool,
 }
 
+/// The work left for messages that are owed or too many, and the bytes that are too many, at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backlog {
+    last: u64,
+    steps: u64,
+    bytes: u64,
+}
+
+impl Backlog {
+    /// Whether publishes have added to it faster than it was worked off.
+    pub(crate) fn has_grown_since(&self, before: &Self) -> bool {
+        self.last > before.last && (self.steps, self.bytes) > (before.steps, before.bytes)
+    }
+}
+
 impl Draft {
     /// Decides what limits demand and asks for what is missing to do so. To be called once per turn with entries or
     /// commits, and at [`Decider::next_deadline`]. The stream only lets go of what it need not know.
@@ -199,9 +214,14 @@ impl Draft {
         (gone.values().sum::<u64>() == stream.owed.len()).then_some(state)
     }
 
-    /// About how many messages have to be read for until it is settled.
-    pub(crate) fn backlog(&self) -> u64 {
-        self.owed.len() + self.excess_messages()
+    /// What has to be read for until it is settled.
+    pub(crate) fn backlog(&self) -> Backlog {
+        let beyond = |amount: u64, max: Option<u64>| {
+            max.filter(|_| self.config.discard == Discard::Old).map_or(0, |max| amount.saturating_sub(max))
+        };
+        // One that is too many has two steps to go: its removal, and its account.
+        let steps = self.owed.len() + 2 * beyond(self.messages, self.config.max_messages);
+        Backlog { last: self.last, steps, bytes: beyond(self.bytes, self.config.max_bytes) }
     }
 
     /// Whether all is decided that the limits demand, as far as that can be waited for, and every removed message has its

@@ -18,7 +18,7 @@ use crate::storage::log::{Detail, Position, StreamId};
 use crate::storage::store::reads::cache::IndexItem;
 use crate::storage::store::streams::Streams;
 use crate::storage::store::{Store, Wake};
-use crate::storage::stream::{Block, ENTRY_LOG_BYTES, Lookup, Stream, SubjectSearch};
+use crate::storage::stream::{Block, ENTRY_LOG_BYTES, Lookup, MemorySupply, Stream, SubjectSearch};
 
 /// When a turn has gone through so many bytes of parts, further questions wait for the next.
 const TURN_BYTES: usize = 128 << 10;
@@ -183,6 +183,9 @@ impl Store {
     pub(in crate::storage::store) fn supply_oldest(&mut self, now: &Clock, of: StreamId, block: &Block) -> Indexed<()> {
         let slot = self.streams.existing(of);
         let Some(seqs) = slot.draft.oldest_wanted(&slot.stream) else { return Indexed::Unknown };
+        // A long list is kept from step to step.
+        let most = if self.memory_supply == MemorySupply::Plentiful { u64::MAX } else { STEP_MATCHES as u64 - 1 };
+        let seqs = *seqs.start()..=seqs.start().saturating_add(most).min(*seqs.end());
         let (from, matches) = (*seqs.start(), known!(self.reader().by_index().list(of, block, seqs.clone())));
         let stream = &self.streams.existing(of).stream;
         let needed = matches.within(seqs).iter().filter(|(posting, _)| stream.is_needed(posting.seq));
