@@ -296,7 +296,7 @@ def latency_rows(summary: Json) -> None:
 
 def publish(options: Options, apart: bool = False) -> None:
     with running(leat(options), apart=apart) as ours, running([options.nats_server]) as theirs:
-        for window, leader, goal in (4096, "n1", "≥ 4"), (256, "n1", "≥ 2.5"), (4096, "n0", "≥ 4"):
+        for window, leader, goal in (4096, "n1", "≥ 6"), (256, "n1", "≥ 2.5"), (4096, "n0", "≥ 6"):
             summary = compare(options, ours, theirs, f"pub --window {window} --replicas 3 --leader {leader}")
             where = ", at the leader" if leader == ours[0].name else ""
             where += ", each Leat on one CPU" if apart else ""
