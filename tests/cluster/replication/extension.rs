@@ -48,6 +48,9 @@ fn start(edges: &[usize]) -> Cluster {
     let mut cluster = layout(edges);
     (0..HUB.end + edges.iter().sum::<usize>()).rev().for_each(|number| cluster.restart(number));
     cluster.await_healthy();
+    // The system account's remote is enough for health and requests, and the other may have dialled in vain.
+    let remotes = 2 * edges.iter().sum::<usize>();
+    wait_until("all remotes are connected", ELECTION, || cluster[0].get_json("/leafz")["leafnodes"] == remotes);
     cluster.up().into_iter().for_each(|number| _ = cluster.caller(number).expect("INFO", &Value::Null));
     cluster
 }
