@@ -173,6 +173,10 @@ fn a_dead_peer_is_replaced_and_deletes_its_replica_when_it_returns() {
     cluster.await_current("S");
     let (dead, spare) = (servers[0], (0..4).find(|server| !servers.contains(server)).expect("there are four"));
     cluster.kill(dead);
+    wait_until("the meta leader has noticed", ELECTION, || {
+        let meta = cluster[cluster.await_meta_leader()].get_json("/jsz")["meta_cluster"].take();
+        meta["replicas"].as_array().is_some_and(|replicas| replicas.iter().any(|it| it["offline"] == true))
+    });
     let mut caller = cluster.caller(spare);
     let remove =
         |caller: &mut Caller, peer| caller.request("STREAM.PEER.REMOVE.S", &json!({"peer": format!("n{peer}")}));
