@@ -236,7 +236,8 @@ impl IndexReader<'_> {
     fn begin_builds(&mut self) {
         let Indexes { upkeep, waiters, jobs, .. } = &mut *self.indexes;
         let unwritten_bytes = upkeep.unwritten.values().map(Bytes::len).sum::<usize>();
-        if self.log.room_for_messages() < ROOM_BYTES || unwritten_bytes >= UNWRITTEN_BYTES_MAX {
+        let is_busy = upkeep.building.iter().all(Option::is_some);
+        if is_busy || self.log.room_for_messages() < ROOM_BYTES || unwritten_bytes >= UNWRITTEN_BYTES_MAX {
             return;
         }
         let mut chosen: [Option<(bool, Slot, Source)>; 2] = [None, None];
