@@ -183,10 +183,13 @@ impl Store {
     pub(in crate::storage::store) fn supply_oldest(&mut self, now: &Clock, of: StreamId, block: &Block) -> Indexed<()> {
         let slot = self.streams.existing(of);
         let Some(seqs) = slot.draft.oldest_wanted(&slot.stream) else { return Indexed::Unknown };
-        // A long list is kept from step to step.
-        let most = if self.memory_supply == MemorySupply::Plentiful { u64::MAX } else { STEP_MATCHES as u64 - 1 };
-        let seqs = *seqs.start()..=seqs.start().saturating_add(most).min(*seqs.end());
-        let (from, matches) = (*seqs.start(), known!(self.reader().by_index().list(of, block, seqs.clone())));
+        let (from, step_end) = (*seqs.start(), seqs.start() + STEP_MATCHES as u64 - 1);
+        // A stream that has fallen behind would never catch up if it went through the whole section for each step.
+        let (seqs, listed_upto) = match *seqs.end() {
+            end if end > step_end && self.memory_supply == MemorySupply::Plentiful => (seqs, u64::MAX),
+            end => (from..=end.min(step_end), end.min(step_end)),
+        };
+        let matches = known!(self.reader().by_index().list(of, block, seqs.clone(), listed_upto));
         let stream = &self.streams.existing(of).stream;
         let needed = matches.within(seqs).iter().filter(|(posting, _)| stream.is_needed(posting.seq));
         let details = Vec::from_iter(needed.take(STEP_MATCHES).map_while(|it| matches.detail(it)));
@@ -206,8 +209,8 @@ impl Store {
 }
 
 impl IndexReader<'_> {
-    /// At least the messages among `seqs` of the span in which they begin, with their times, if that costs less than reading them.
-    fn list(&mut self, of: StreamId, block: &Block, seqs: RangeInclusive<u64>) -> Indexed<Box<Matches>> {
+    /// The messages of the span in which `seqs` begin, from there to at least `upto`, with their times, if that costs less than reading `seqs`.
+    fn list(&mut self, of: StreamId, block: &Block, seqs: RangeInclusive<u64>, upto: u64) -> Indexed<Box<Matches>> {
         // Using what is read ahead would have more read ahead, to the end of the stream.
         if block.position.is_none_or(|position| self.cache.holds_batch(position)) {
             return Indexed::Unknown;
@@ -223,9 +226,11 @@ impl IndexReader<'_> {
             stream.bytes() / stream.messages().max(1) * stream.needed_in(nearest..=*seqs.end().min(span.seqs.end()));
         // Postings are in the order of their subjects, so each list goes through the whole section.
         let pays = span.section.as_ref().is_some_and(|(directory, section)| directory.subject_bytes(section) <= bytes);
-        // A stream that has fallen behind its publishers would never catch up if it did so for each step.
-        let seqs = if seqs.end() - seqs.start() >= STEP_MATCHES as u64 { *seqs.start()..=u64::MAX } else { seqs };
-        if pays && span.index.has_times { self.matches_in(of, &span, all, seqs) } else { Indexed::Unknown }
+        if pays && span.index.has_times {
+            self.matches_in(of, &span, all, *seqs.start()..=upto)
+        } else {
+            Indexed::Unknown
+        }
     }
 
     /// Whether it is worth asking what filters select of a block.
