@@ -17,6 +17,7 @@ mod costly_requests;
 mod differential;
 mod earlier_filters;
 mod extremes;
+mod floods;
 mod future_positions;
 mod imported_api;
 mod indexes;

@@ -28,7 +28,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Subscription, Surroundings};
 use crate::storage::consumer::progress::Progress;
 use crate::storage::log::{Message, Pending, StreamId};
-use crate::storage::store::{Barrier, Got, Hold};
+use crate::storage::store::{Got, Hold, StateQuery};
 
 /// Begins the subjects of acknowledgements.
 pub(super) const ACKS: &[u8] = b"$JS.SNAPSHOT.ACK.";
@@ -87,7 +87,7 @@ struct Backup {
 #[derive(Debug)]
 pub(super) struct BackupOptions {
     request: SnapshotRequest,
-    barrier: Barrier,
+    query: StateQuery,
     /// Consumers run ahead of the committed messages. Taken later, they would have acknowledged jobs that are still among
     /// those, and that nothing removes after a restore.
     progress: BTreeMap<u32, Progress>,
@@ -152,7 +152,7 @@ impl Home {
         }
         let progress = context.store.progress_of_consumers(context.now, of);
         let positions = self.streams[of].intake.sourcers.positions(context.draft(of).last_seq());
-        let options = BackupOptions { request, barrier: Barrier::default(), progress, positions };
+        let options = BackupOptions { request, query: StateQuery::default(), progress, positions };
         self.begin_backup(context, raw.requester(), of, Box::new(options));
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Home {
         let Some(entry) = self.streams.get(of) else {
             return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
-        let Ok(Some(state)) = context.store.state_after(of, &mut options.barrier) else {
+        let Ok(Some(state)) = context.store.reported_state(context.now, of, false, &mut options.query) else {
             return self.agenda.tasks.push(Task::Snapshot(requester, of, options));
         };
         let BackupOptions { request, progress, positions, .. } = *options;

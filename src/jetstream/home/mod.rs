@@ -163,9 +163,9 @@ impl Context<'_> {
         self.store.replica(of).is_some()
     }
 
-    /// Whether the log and the group of a stream take more.
+    /// Whether a stream, its log and its group take more.
     fn has_room_in(&self, of: StreamId) -> bool {
-        self.store.has_room() && self.store.has_room_in(of)
+        self.store.has_room() && self.store.has_room_in(of) && !self.store.throttles_publishers(self.now, of)
     }
 
     /// Tells the cluster.

@@ -201,8 +201,7 @@ forward! {
     fn newest_match(of: StreamId, filter: &[u8], search: &mut Backwards) -> Search => reader();
     fn first_since(of: StreamId, time: Time) -> Option<u64> => reader();
     fn search_since(of: StreamId, time: Time) -> Option<Result<u64, ReadError>> => reader();
-    fn state_after(of: StreamId, barrier: &mut Barrier) -> Result<Option<State>, NotFound>;
-    fn reported_state(now: &Clock, of: StreamId, query: &mut StateQuery) -> Result<Option<State>, NotFound>;
+    fn reported_state(now: &Clock, of: StreamId, with_subjects: bool, query: &mut StateQuery) -> Result<Option<State>, NotFound>;
     fn is_current(of: StreamId, barrier: &mut Barrier) -> bool;
     fn has_acknowledged(of: StreamId, barrier: &mut Barrier) -> bool;
     fn consumer_info(key: ConsumerKey) -> Option<consumer::Info> => streams;

@@ -496,9 +496,10 @@ impl Home {
         of: StreamId,
         mut options: Box<InfoOptions>,
     ) {
-        let (Some(entry), Ok(state)) =
-            (self.streams.get(of), context.store.reported_state(context.now, of, &mut options.query))
-        else {
+        let (Some(entry), Ok(state)) = (
+            self.streams.get(of),
+            context.store.reported_state(context.now, of, options.lists_subjects(), &mut options.query),
+        ) else {
             // The meta leader answers a creation or an update that a deletion has overtaken.
             if !reply_address::is_question(&requester.reply) {
                 self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
@@ -508,7 +509,7 @@ impl Home {
         options.config.get_or_insert_with(|| Arc::clone(&entry.config));
         options.after = options.after.max(self.agenda.answers.consumers_pending(requester.account, &requester.stream));
         let stream = context.store.stream(of).expect("it has just told its state");
-        options.state = options.state.or(state.filter(|_| !options.lists_subjects() || stream.has_exact_subjects()));
+        options.state = options.state.or(state);
         let Some(state) = options.state else {
             return self.agenda.tasks.push(Task::StreamInfo(requester, of, options));
         };
@@ -559,7 +560,7 @@ impl Home {
         let Some(entry) = self.streams.get(of) else {
             return catalog::described(context.out, gather, index, b"");
         };
-        let Ok(Some(state)) = context.store.reported_state(context.now, of, &mut query) else {
+        let Ok(Some(state)) = context.store.reported_state(context.now, of, false, &mut query) else {
             return self.agenda.tasks.push(Task::Describe { gather, index, of, query });
         };
         let info = self.streams.info(context, of, &entry.config, state);

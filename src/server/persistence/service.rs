@@ -253,6 +253,7 @@ impl Service for Persistence {
 
     fn announce_shutdown(&mut self) {
         self.logs.iter_mut().for_each(|log| log.store.end_pull_requests());
+        self.logs.iter_mut().for_each(|log| log.store.throttle_publishers_no_more());
         self.jetstream.iter_mut().for_each(JetStream::announce_shutdown);
     }
 

@@ -6,10 +6,13 @@ use crate::base::clock::Clock;
 use crate::sim::seeds::{are_fixed, seeds};
 use crate::storage::consumer::{self, AckPolicy, Origin, Target};
 use crate::storage::log::{DiskFault, Durable, Message, Position, RECORD_BYTES_MAX, Slot, StreamId};
+use crate::storage::shared::Quiet;
 use crate::storage::store::{
     Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, StateQuery, Values,
 };
 use crate::storage::stream::{self, Inbound, Purge, Rollup};
+
+const MS: i64 = 1_000_000;
 
 fn run(seed: u64, faults: Faults) {
     let mut world = World::new(seed, faults, Shape::Plain);
@@ -691,96 +694,132 @@ fn age_goes_on_behind_many_exempt_messages() {
 #[test]
 fn state_is_told_under_a_flood() {
     const KEYS: u64 = 3000;
-    for (max_messages, max_per_subject) in [(Some(KEYS), None), (None, Some(1))] {
-        let mut world = World::new(8, Faults::default(), Shape::Bare);
+    for (seed, max_messages, max_per_subject) in
+        (0..16).flat_map(|seed| [(seed, Some(KEYS), None), (seed, None, Some(1))])
+    {
+        let mut world = World::new(seed, Faults::default(), Shape::Bare);
         let config = stream::Config { max_messages, max_per_subject, ..Default::default() };
         let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
-        let flood = |world: &mut World, keys: std::ops::Range<u64>| {
-            for subject in keys.map(|key| format!("{:04}", key % KEYS)) {
+        let flood = |world: &mut World, count: u64| {
+            let (now, last) = (Clock::at(world.now), world.store.draft(of).unwrap().last_seq());
+            for subject in (last..last + count).map(|key| format!("{:04}", key % KEYS)) {
                 let message = Inbound { subject: subject.as_bytes(), ..Default::default() };
-                world.store.publish(&Clock::at(world.now), of, &message).unwrap();
+                if world.store.throttles_publishers(&now, of) {
+                    break;
+                }
+                world.store.publish(&now, of, &message).unwrap();
             }
+            world.now += 25 * MS;
         };
-        flood(&mut world, 0..KEYS);
+        flood(&mut world, KEYS);
         world.settle();
-        let (before, mut barrier) = (world.store.state(of).unwrap().unwrap(), Barrier::default());
+        let (before, mut query) = (world.store.state(of).unwrap().unwrap(), StateQuery::default());
+        let asked = world.now;
         let state = (0..200).find_map(|round| {
-            flood(&mut world, round * 1500..(round + 1) * 1500);
+            flood(&mut world, 1500);
             world.step();
-            (round >= 10).then(|| world.store.state_after(of, &mut barrier).unwrap()).flatten()
+            (round >= 10)
+                .then(|| world.store.reported_state(&Clock::at(world.now), of, false, &mut query).unwrap())
+                .flatten()
         });
-        let state = state.expect("it is told");
-        assert_eq!((state.messages, state.bytes, state.subjects), (KEYS, before.bytes, KEYS));
+        let state = state.unwrap_or_else(|| panic!("seed {seed}: the state is not told"));
+        assert_eq!((state.messages, state.subjects), (KEYS, KEYS), "seed {seed}");
+        let is_outrun = world.options.cache_bytes < 1 << 20 && world.now - asked > 1000 * MS;
+        assert!(state.bytes == before.bytes || is_outrun, "seed {seed}: {state:?}");
         assert!(state.first_time.is_some());
     }
 }
 
+/// Publishes so many messages unless the stream asks to wait, and lets 5 ms pass. Returns how many it has taken.
+fn flood_at_pace(world: &mut World, of: StreamId, count: usize, payload: &[u8]) -> usize {
+    let (now, message) = (Clock::at(world.now), Inbound { subject: b"s", payload, ..Default::default() });
+    let mut publish = || {
+        !world.store.throttles_publishers(&now, of) && world.store.publish(&now, of, &message).map(|_| true).unwrap()
+    };
+    let taken = (0..count).take_while(|_| publish()).count();
+    world.step();
+    world.now += 5 * MS;
+    taken
+}
+
 /// With a small cache, the disk has no time to read for all that such a flood removes.
 #[test]
-fn state_is_reported_while_removals_outrun_the_disk() {
+fn removals_that_outrun_the_disk_throttle_the_publishers_and_are_reported() {
     const KEPT: u64 = 20_000;
-    const STEP: u64 = 3000;
+    const STEP: usize = 3000;
     /// With the subject, and what each message counts for.
     const SIZE: u64 = 131;
-    const MS: i64 = 1_000_000;
     let by_count = stream::Config { max_messages: Some(KEPT), ..Default::default() };
     let by_bytes = stream::Config { max_bytes: Some(KEPT * SIZE), ..Default::default() };
-    let mut inexact = 0;
-    for (seed, config) in (0..16).flat_map(|seed| [(seed, &by_count), (seed, &by_bytes)]) {
+    let by_age = stream::Config { max_age: Some(30 * MS), ..Default::default() };
+    let (mut waits, mut inexact) = (0, 0);
+    for (seed, config) in (0..6).flat_map(|seed| [&by_count, &by_bytes, &by_age].map(|config| (seed, config))) {
         let mut world = World::new(seed, Faults::default(), Shape::Bare);
         let of = world.store.create_stream(&Clock::at(world.now), config.clone(), b"").0;
-        let flood = |world: &mut World| {
-            for _ in 0..STEP {
-                world
-                    .store
-                    .publish(
-                        &Clock::at(world.now),
-                        of,
-                        &Inbound { subject: b"s", payload: &[0; 100], ..Default::default() },
-                    )
-                    .unwrap();
-            }
-            world.step();
-            world.now += 25 * MS;
+        let mut flood = |world: &mut World| {
+            waits += usize::from(flood_at_pace(world, of, STEP, &[0; 100]) < STEP);
+            let bytes = world.store.draft(of).unwrap().bytes();
+            assert!(bytes < KEPT * SIZE + (12 << 20), "seed {seed}: {bytes} bytes count");
         };
-        (0..10).for_each(|_| flood(&mut world));
+        (0..150).for_each(|_| flood(&mut world));
         let (asked, mut query) = (world.now, StateQuery::default());
-        let state = (0..80).find_map(|_| {
+        let state = (0..400).find_map(|_| {
             flood(&mut world);
-            world.store.reported_state(&Clock::at(world.now), of, &mut query).unwrap()
+            world.store.reported_state(&Clock::at(world.now), of, true, &mut query).unwrap()
         });
         let state = state.unwrap_or_else(|| panic!("seed {seed}: it is not told within two seconds"));
-        assert!(state.last_seq > 10 * STEP && state.first_time.is_some(), "seed {seed}: {state:?}");
-        assert!(
-            state.messages == state.last_seq + 1 - state.first_seq && state.bytes >= state.messages * SIZE,
-            "seed {seed}"
-        );
-        if state.bytes > state.messages * SIZE {
+        assert_eq!(state.messages, state.last_seq + 1 - state.first_seq, "seed {seed}");
+        if state.bytes != state.messages * SIZE {
             assert!(world.now - asked >= 1000 * MS, "seed {seed}: exact numbers are waited for");
             inexact += 1;
         }
     }
-    assert!(inexact > 0, "the disk has always kept up");
+    assert!(waits > 0 && inexact > 0, "the disk has always kept up");
 }
 
+/// Large old messages take long to read for, but the new small ones do not outrun that.
 #[test]
-fn a_report_waits_for_a_backlog_that_shrinks() {
+fn a_lowered_limit_throttles_no_publisher_and_is_reported_exactly() {
     let mut world = World::new(0, Faults::default(), Shape::Bare);
     let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
-    let message = Inbound { subject: b"s", ..Default::default() };
-    (0..200_000).for_each(|_| _ = world.store.publish(&Clock::at(world.now), of, &message).unwrap());
-    world.settle();
+    for _ in 0..200 {
+        flood_at_pace(&mut world, of, 1, &[0; 300_000]);
+        world.settle();
+    }
+    world.store.cache.clear();
     let config = stream::Config { max_messages: Some(10), ..Default::default() };
     world.store.update_stream(&Clock::at(world.now), of, config, b"").unwrap();
     let (asked, mut query) = (world.now, StateQuery::default());
-    let state = (0..2000).find_map(|_| {
-        world.store.publish(&Clock::at(world.now), of, &message).unwrap();
-        world.step();
-        world.now += 150_000_000;
-        world.store.reported_state(&Clock::at(world.now), of, &mut query).unwrap()
+    let state = (0..5000).find_map(|_| {
+        assert_eq!(flood_at_pace(&mut world, of, 200, &[0; 100]), 200);
+        world.now += 20 * MS;
+        world.store.reported_state(&Clock::at(world.now), of, false, &mut query).unwrap()
     });
-    assert_eq!(state.map(|state| (state.messages, state.bytes)), Some((10, 310)));
-    assert!(world.now - asked > 1_500_000_000, "it had no reason to give up");
+    assert_eq!(state.map(|state| (state.messages, state.bytes)), Some((10, 1310)));
+    assert!(world.now - asked > 5000 * MS, "it has caught up within {} ns", world.now - asked);
+}
+
+#[test]
+fn publishers_wait_a_second_at_a_time_when_no_read_ends() {
+    let mut world = World::new(0, Faults::default(), Shape::Bare);
+    let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
+    flood_at_pace(&mut world, of, 20_000, &[0; 100]);
+    world.settle();
+    world.store.cache.clear();
+    let config = stream::Config { max_messages: Some(10), ..Default::default() };
+    world.store.update_stream(&Clock::at(world.now), of, config, b"").unwrap();
+    let large = Inbound { subject: b"s", payload: &[0; 1 << 20], ..Default::default() };
+    let held = Vec::from_iter((0..40).map(|_| {
+        world.now += 50 * MS;
+        let now = Clock::at(world.now);
+        if !world.store.throttles_publishers(&now, of) {
+            world.store.publish(&now, of, &large).unwrap();
+        }
+        world.store.turn(&now, &mut Quiet, &mut Vec::new());
+        world.store.throttles_publishers(&now, of)
+    }));
+    let phases = Vec::from_iter(held.chunk_by(|one, next| one == next).map(|phase| (phase[0], phase.len())));
+    assert!(matches!(phases[..], [(false, 7..), (true, 20), (false, 1), (true, _)]), "{phases:?}");
 }
 
 /// The limit on bytes holds roughly also while the oldest messages of subjects are looked for.

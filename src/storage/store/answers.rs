@@ -54,10 +54,21 @@ impl<H> WaitingAnswers<H> {
     /// Hands the answers that `proof` covers to `send`. It costs nothing if there are none.
     #[inline]
     pub(crate) fn release(&mut self, proof: &Durable, send: impl FnMut(H, &[u8])) {
+        self.release_unless(proof, |_| false, send);
+    }
+
+    /// The same, but for the answers about streams that are held back.
+    #[inline]
+    pub(crate) fn release_unless(
+        &mut self,
+        proof: &Durable,
+        is_held: impl Fn(StreamId) -> bool,
+        send: impl FnMut(H, &[u8]),
+    ) {
         if !self.earliest.is_some_and(|earliest| proof.covers(earliest)) {
             return;
         }
-        self.release_each(|_| Some(*proof), send);
+        self.release_each(|of| (!is_held(of)).then_some(*proof), send);
         self.earliest = self.firsts().map(|(_, pending)| pending).min();
     }
 

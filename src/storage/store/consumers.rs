@@ -72,7 +72,7 @@ impl Store {
         Ok(self.writer().add_consumer(now, of, consumer, meta))
     }
 
-    /// How far the consumers of a stream are, by their numbers. Each state that [`Store::state_after`] tells from now on
+    /// How far the consumers of a stream are, by their numbers. Each state that [`Store::reported_state`] tells from now on
     /// lacks the messages that have gone for their acknowledgements.
     pub(crate) fn progress_of_consumers(&mut self, now: &Clock, of: StreamId) -> BTreeMap<u32, Progress> {
         self.writer().apply_all_acks(now, of);

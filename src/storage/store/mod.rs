@@ -95,8 +95,7 @@ pub use reads::indexed::Indexing;
 pub(crate) use reads::search::Backwards;
 pub use reads::search::Search;
 pub use reads::views::Barrier;
-pub(crate) use reads::views::Hold;
-pub(crate) use reads::views::StateQuery;
+pub(crate) use reads::views::{Hold, StateQuery};
 pub(crate) use replica::Progress as ReplicaProgress;
 pub use replica::repair::{RepairFigures, Supply, Supplying};
 pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
@@ -358,6 +357,8 @@ pub struct Store {
     scanning: WorkQueue<u32, ConsumerKey>,
     /// Consumers may not deliver at present.
     withholds: bool,
+    /// See [`Store::throttle_publishers_no_more`].
+    is_closing: bool,
     /// While memory is short: the consumers that hold too many messages to get new ones.
     awaiting_memory: Option<BTreeSet<ConsumerKey>>,
     memory_supply: MemorySupply,
@@ -395,6 +396,7 @@ impl Store {
             scratch: Vec::new(),
             scanning: WorkQueue::default(),
             withholds: false,
+            is_closing: false,
             awaiting_memory: None,
             memory_supply: MemorySupply::default(),
             latest_time: None,

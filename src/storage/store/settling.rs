@@ -27,8 +27,31 @@ pub(super) struct Gathering {
 }
 
 impl Store {
+    /// Whether the publishers of a stream are to wait until its removals have got further. The store takes their messages all
+    /// the same: how to slow them down is up to the protocol. A turn follows when the answer may have changed.
+    #[inline]
+    pub(crate) fn throttles_publishers(&self, now: &Clock, of: StreamId) -> bool {
+        self.streams.slot(of).is_some_and(|slot| slot.draft.throttles_publishers_until(now.tick()).is_some())
+            && !self.is_closing
+    }
+
+    /// The clients are about to be closed.
+    pub(crate) fn throttle_publishers_no_more(&mut self) {
+        self.is_closing = true;
+    }
+
     /// Lets a stream do what its limits demand.
     pub(super) fn settle(&mut self, now: &Clock, of: StreamId) {
+        let was_throttling = self.throttles_publishers(now, of);
+        self.settle_some(now, of);
+        let Some(slot) = self.streams.slot(of) else { return };
+        match slot.draft.throttles_publishers_until(now.tick()) {
+            Some(end) => self.streams.arm(Wake::Stream(of), Some(slot.armed.map_or(end, |armed| armed.min(end)))),
+            None => self.agenda.needs_turn |= was_throttling,
+        }
+    }
+
+    fn settle_some(&mut self, now: &Clock, of: StreamId) {
         if let Some(slot) = self.streams.slot_mut(of) {
             slot.dirty = false;
             slot.draft.set_memory_supply(self.memory_supply);

@@ -51,8 +51,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 pub use config::{Accounting, AllIds, Config, Counted, Discard, Durability, Marker, Parts, Retention};
+pub(crate) use draft::MemorySupply;
 pub(crate) use draft::SubjectSearch;
-pub(crate) use draft::{Backlog, MemorySupply};
 pub use draft::{Changes, Decider, Draft};
 pub(crate) use index::places::{ENTRY_LOG_BYTES, entry_covers};
 pub(crate) use index::subjects::{Scanned, SubjectScan};

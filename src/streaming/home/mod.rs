@@ -331,9 +331,13 @@ impl Home {
             let (reply, guid) = text.split_at(reply_bytes as usize);
             publish::acknowledge(out, reply, guid, b"");
         };
+        // A publisher has a window, so late acknowledgements slow it down, on whichever server it is.
+        let is_held = |of| store.throttles_publishers(context.now, of);
         match &context.proof {
-            _ if self.replicated.is_some() => self.acks.release_each(|of| store.proof_of(of), acknowledge),
-            Some(proof) => self.acks.release(proof, acknowledge),
+            _ if self.replicated.is_some() => {
+                self.acks.release_each(|of| store.proof_of(of).filter(|_| !is_held(of)), acknowledge)
+            }
+            Some(proof) => self.acks.release_unless(proof, is_held, acknowledge),
             None => {}
         }
         self.idle.first().map(|(at, _)| *at)

@@ -403,6 +403,7 @@ impl Home {
                 return self.writer().refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
             }
         }
+        self.backlogs.throttle_publishers(context, of, std::slice::from_ref(mail));
         let is_in_line = !entry.intake.backlog.is_empty() || self.backlogs.budget.defers(of, &publish);
         if entry.is_replica && !context.store.has_room_in(of) && !self.throttles.admits(context, of, mail.source, bytes)
         {

@@ -50,6 +50,7 @@ impl Home {
         let stored = self.writer().append_run(context, of, run);
         self.backlogs.budget.charge(of, meter);
         let Some((count, after)) = stored else { return 0 };
+        self.backlogs.throttle_publishers(context, of, &mails[..count]);
         let (entry, replies) = (&self.streams[of], mails[..count].iter().map(|mail| mail.reply));
         if !entry.config.no_ack && replies.clone().any(|reply| !reply.is_empty()) {
             let text = &mut self.publishing.scratch;

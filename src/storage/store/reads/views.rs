@@ -13,13 +13,13 @@ use crate::base::clock::{Clock, Tick};
 use crate::storage::log::{Message, Pending, Request, RequestId, SegmentNo, StreamId};
 use crate::storage::store::memory::Loan;
 use crate::storage::store::{Got, NotFound, ReadError, Store, Wake};
-use crate::storage::stream::{Backlog, Durability, Extent, Lookup, State};
+use crate::storage::stream::{Durability, Extent, Lookup, State};
 
 /// Gets may have reads of half as many bytes under way as the cache holds, and at least of so many.
 const GET_READS_BYTES_MIN: usize = 4 << 20;
 
-/// A report waits for exact numbers until the stream has fallen further behind over so long.
-const BACKLOG_PERIOD_NS: i64 = 1_000_000_000;
+/// A report waits so long for the exact numbers of a stream that its publishers have outrun.
+const EXACT_STATE_TIMEOUT_NS: i64 = 1_000_000_000;
 
 /// The reads that gets have begun and that are under way.
 #[derive(Debug, Default)]
@@ -52,9 +52,7 @@ pub struct Barrier(Option<Pending>);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StateQuery {
     barrier: Barrier,
-    /// When the stream's backlog was last looked at.
-    seen: Option<(Tick, Backlog)>,
-    is_outrun: bool,
+    deadline: Option<Tick>,
 }
 
 /// Messages as they were at one moment, read in order. While it exists, cleaning gives no segment away that may hold
@@ -172,24 +170,25 @@ impl Store {
         Ok(state)
     }
 
-    /// As [`Store::state_after`], unless publishes outrun the reads for what they push out, as on a saturated volume: that need never end. Then
-    /// the bytes and subjects of removed messages still count, and the first time may be early.
+    /// As [`Store::state_after`], and with exact subjects if that is asked for, unless publishes outrun the reads for what
+    /// they push out: that need never end. Then the bytes and subjects of removed messages still count, and the first time
+    /// may be early.
     pub(crate) fn reported_state(
         &mut self,
         now: &Clock,
         of: StreamId,
+        with_subjects: bool,
         query: &mut StateQuery,
     ) -> Result<Option<State>, NotFound> {
-        if let Some(state) = self.state_after(of, &mut query.barrier)? {
-            return Ok(Some(state));
+        let state = self.state_after(of, &mut query.barrier)?;
+        let slot = self.streams.existing(of);
+        if state.is_some() && (!with_subjects || slot.stream.has_exact_subjects()) {
+            return Ok(state);
         }
-        let draft = &self.streams.existing(of).draft;
-        let (backlog, pending) = (draft.backlog(), draft.pending());
-        if let Some((_, before)) = query.seen.take_if(|(at, _)| now.tick() >= *at + BACKLOG_PERIOD_NS) {
-            query.is_outrun |= backlog.has_grown_since(&before);
-        }
-        query.seen.get_or_insert((now.tick(), backlog));
-        if !query.is_outrun || !self.has_passed(of, &mut query.barrier, pending) {
+        let is_late = now.tick() >= *query.deadline.get_or_insert(now.tick() + EXACT_STATE_TIMEOUT_NS);
+        let (gives_up, pending) =
+            (is_late && slot.draft.is_outrun() && !slot.doubtful.delays_state(), slot.draft.pending());
+        if !gives_up || !self.has_passed(of, &mut query.barrier, pending) {
             return Ok(None);
         }
         let stream = &self.streams.existing(of).stream;

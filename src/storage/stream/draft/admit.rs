@@ -225,6 +225,7 @@ impl Decider<'_> {
         }
         draft.messages += 1;
         draft.bytes += u64::from(stored.size);
+        draft.catch_up.note_publish(stored.size);
         draft.queue.push_message(stored);
     }
 

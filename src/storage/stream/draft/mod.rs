@@ -18,9 +18,11 @@
 //! | `aging.rs` | what has expired, and the markers that it leaves |
 //! | `recount.rs` | how many bytes damage has taken |
 //! | `settle.rs` | what has to be read for all that |
+//! | `catch_up.rs` | whether publishes outrun those reads |
 
 mod admit;
 mod aging;
+mod catch_up;
 mod expectations;
 mod fronts;
 mod limits;
@@ -37,6 +39,7 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use self::aging::Aging;
+use self::catch_up::CatchUp;
 use self::expectations::Expectations;
 use self::fronts::Fronts;
 pub(crate) use self::fronts::MemorySupply;
@@ -47,7 +50,6 @@ use self::purge::Gather;
 pub use self::queue::Changes;
 use self::queue::Queue;
 use self::recount::Recount;
-pub(crate) use self::settle::Backlog;
 use self::settle::BlockSearch;
 pub(crate) use self::settle::SubjectSearch;
 use super::change::Change;
@@ -81,8 +83,7 @@ pub struct Draft {
     crowding: Crowding,
     fronts: Option<Box<Fronts>>,
     aging: Aging,
-    /// The last settle has left work that limits demand.
-    is_behind: bool,
+    catch_up: CatchUp,
     /// Nothing more is read before the changes up to this number are applied: a read has missed messages.
     missed_upto: u64,
     /// What the block that was asked for is read for.
@@ -291,7 +292,7 @@ impl<'a> Decider<'a> {
         self.draft.config = config.shared();
         self.draft.queue.push(&Change::Configure(Arc::clone(&self.draft.config)));
         self.close(after);
-        (self.draft.aging.aged_upto, self.draft.is_behind) = (0, true);
+        (self.draft.aging.aged_upto, self.draft.catch_up.has_work_left) = (0, true);
         self.find_crowded();
     }
 

@@ -54,21 +54,6 @@ pub(crate) struct SubjectSearch {
     pub(crate) is_backward: bool,
 }
 
-/// The work left for messages that are owed or too many, and the bytes that are too many, at one moment.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Backlog {
-    last: u64,
-    steps: u64,
-    bytes: u64,
-}
-
-impl Backlog {
-    /// Whether publishes have added to it faster than it was worked off.
-    pub(crate) fn has_grown_since(&self, before: &Self) -> bool {
-        self.last > before.last && (self.steps, self.bytes) > (before.steps, before.bytes)
-    }
-}
-
 impl Draft {
     /// Decides what limits demand and asks for what is missing to do so. To be called once per turn with entries or
     /// commits, and at [`Decider::next_deadline`]. The stream only lets go of what it need not know.
@@ -79,7 +64,9 @@ impl Draft {
             self.ids.shrink_to(1);
         }
         let vague = stream.first_vague();
-        self.on(stream).settle(now, vague, recorder)
+        let settled = self.on(stream).settle(now, vague, recorder);
+        self.review_catch_up(stream, now.tick(), &settled);
+        settled
     }
 
     /// Details of the messages of the block that the last settle has asked for: of all that [`Stream::is_needed`],
@@ -93,6 +80,7 @@ impl Draft {
     ) {
         let BlockSearch { block, target } = self.take_search();
         let reading = stream.reading(block, details);
+        self.catch_up.note_reading(&reading);
         let head_max = match target {
             Target::Head => stream.head.len() + stream.grain.head,
             _ => stream.head.count_below(self.first) + stream.head_max(),
@@ -173,6 +161,7 @@ impl Draft {
         let BlockSearch { target, .. } = self.take_search();
         let block = Block { from: *seqs.start(), upto: *seqs.end(), position: None };
         let reading = Reading { missing: Vec::new(), ..stream.reading(block, details) };
+        self.catch_up.note_reading(&reading);
         match &target {
             Target::Gather(place) => self.on(stream).take_matches(*place, &reading),
             Target::Last(id) => stream.learn_last(&reading, *id),
@@ -214,23 +203,13 @@ impl Draft {
         (gone.values().sum::<u64>() == stream.owed.len()).then_some(state)
     }
 
-    /// What has to be read for until it is settled.
-    pub(crate) fn backlog(&self) -> Backlog {
-        let beyond = |amount: u64, max: Option<u64>| {
-            max.filter(|_| self.config.discard == Discard::Old).map_or(0, |max| amount.saturating_sub(max))
-        };
-        // One that is too many has two steps to go: its removal, and its account.
-        let steps = self.owed.len() + 2 * beyond(self.messages, self.config.max_messages);
-        Backlog { last: self.last, steps, bytes: beyond(self.bytes, self.config.max_bytes) }
-    }
-
     /// Whether all is decided that the limits demand, as far as that can be waited for, and every removed message has its
     /// account.
     #[must_use]
     pub(crate) fn is_settled(&self) -> bool {
         let keeps_limits = self.crowding.subjects.is_empty() && !self.has_too_many() && !self.has_too_many_bytes();
         (keeps_limits || self.crowding.is_endless())
-            && !self.is_behind
+            && !self.catch_up.has_work_left
             && self.owed.is_empty()
             && self.aging.overdue.is_empty()
     }
@@ -269,7 +248,7 @@ impl Decider<'_> {
         self.record(&[], Urgency::Now, recorder);
         let Draft { first, last, messages, .. } = *self.draft;
         debug_assert_eq!(messages, self.live_in(first..=last), "as many messages as living numbers");
-        self.draft.is_behind = budget == 0 || unknown_age.is_some();
+        self.draft.catch_up.has_work_left = budget == 0 || unknown_age.is_some();
         if budget == 0 {
             return Settled::Again;
         }

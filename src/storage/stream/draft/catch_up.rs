@@ -1,0 +1,86 @@
+//! How far publishes have outrun the reads for the messages that they push out.
+//!
+//! Removing a message takes its size and subject, which may have to be read. On a saturated volume that can be slower than the
+//! publishes that cause it. So the bytes that come are held against the bytes of old messages that the stream gets through. Those
+//! include what a read passes over, so that a purge of a few scattered messages does not look like slow progress.
+
+use super::*;
+use crate::storage::stream::index::places::ENTRY_LOG_BYTES;
+use crate::storage::stream::learning::Reading;
+
+/// Publishers are throttled beyond this lag. An index covers a segment at a time, so a stream that keeps up may lag by about one.
+const LAG_BYTES_MAX: u64 = if cfg!(test) { 8 << 20 } else { 128 << 20 };
+/// They wait no longer: a block may be unreadable, or a sender that cannot be slowed down may keep the lag up.
+const THROTTLE_NS: i64 = 1_000_000_000;
+/// What may be published then before they wait again.
+const RESPITE_BYTES: u64 = LAG_BYTES_MAX / 32;
+/// Less than this is no reason to doubt that the numbers will be exact soon.
+const OUTRUN_BYTES_MIN: u64 = 1 << 20;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    /// The last settle has left work that limits demand.
+    pub(super) has_work_left: bool,
+    /// Bytes published beyond those got through, since the stream was last settled.
+    lag: u64,
+    /// The same since its numbers were last exact, with half of what was got through: merely keeping pace never makes them so.
+    outrun: u64,
+    throttled_until: Option<Tick>,
+}
+
+impl CatchUp {
+    #[inline]
+    pub(super) fn note_publish(&mut self, bytes: u32) {
+        self.lag += u64::from(bytes);
+        self.outrun += u64::from(bytes);
+    }
+
+    pub(super) fn note_reading(&mut self, Reading { block, found, .. }: &Reading) {
+        let mean = found.iter().map(|known| u64::from(known.size)).sum::<u64>() / found.len().max(1) as u64;
+        // One message is read by itself when the rest of its block is not needed.
+        let least = if block.from == block.upto { ENTRY_LOG_BYTES.into() } else { 0 };
+        self.advance(mean.saturating_mul(block.upto + 1 - block.from).max(least));
+    }
+
+    fn advance(&mut self, bytes: u64) {
+        (self.lag, self.outrun) = (self.lag.saturating_sub(bytes), self.outrun.saturating_sub(bytes / 2));
+    }
+
+    fn review_throttle(&mut self, now: Tick) {
+        if self.throttled_until.is_some_and(|until| until <= now) {
+            self.lag = self.lag.min(LAG_BYTES_MAX - RESPITE_BYTES);
+        }
+        self.throttled_until = (self.lag > LAG_BYTES_MAX).then(|| self.throttled_until.unwrap_or(now + THROTTLE_NS));
+    }
+}
+
+impl Draft {
+    /// If publishers are to wait now: until when at the latest.
+    #[inline]
+    pub(crate) fn throttles_publishers_until(&self, now: Tick) -> Option<Tick> {
+        self.catch_up.throttled_until.filter(|until| now < *until)
+    }
+
+    /// Whether publishes may put off exact numbers for as long as they go on, or have left much to do.
+    pub(crate) fn is_outrun(&self) -> bool {
+        self.catch_up.outrun > OUTRUN_BYTES_MIN
+    }
+
+    /// Follows each settle.
+    pub(super) fn review_catch_up(&mut self, stream: &Stream, now: Tick, settled: &Settled) {
+        if let Settled::Again = settled {
+            self.catch_up.advance(settle::SLICE as u64 * (self.bytes / (self.messages + self.owed.len()).max(1)));
+        }
+        // Without such limits, publishes add nothing to what is left to do.
+        let is_harmless = !self.config.evicts_oldest() && !self.config.allow_expiry;
+        if is_harmless || self.is_settled() {
+            self.catch_up.lag = 0;
+            // Readers see the committed stream.
+            if is_harmless || stream.owed.is_empty() && (stream.first_time.is_some() || stream.messages == 0) {
+                self.catch_up.outrun = 0;
+            }
+        }
+        self.catch_up.review_throttle(now);
+    }
+}
