@@ -5,7 +5,9 @@ use super::world::{Shape, World};
 use crate::base::clock::Clock;
 use crate::sim::seeds::{are_fixed, seeds};
 use crate::storage::consumer::{self, AckPolicy, Origin, Target};
-use crate::storage::log::{DiskFault, Durable, Message, Position, RECORD_BYTES_MAX, Slot, StreamId};
+use crate::storage::log::{
+    DiskFault, Durable, IndexTask, Message, Position, RECORD_BYTES_MAX, Request, Slot, StreamId,
+};
 use crate::storage::shared::Quiet;
 use crate::storage::store::{
     Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, StateQuery, Values,
@@ -820,6 +822,38 @@ fn publishers_wait_a_second_at_a_time_when_no_read_ends() {
     }));
     let phases = Vec::from_iter(held.chunk_by(|one, next| one == next).map(|phase| (phase[0], phase.len())));
     assert!(matches!(phases[..], [(false, 7..), (true, 20), (false, 1), (true, _)]), "{phases:?}");
+}
+
+/// Each stream that reads holds buffers. One that cannot get on keeps the others waiting only for a while.
+#[test]
+fn few_streams_read_for_their_removals_at_a_time() {
+    let mut world = World::new(0, Faults::default(), Shape::Bare);
+    world.store.cache.set_limit(1 << 20);
+    let streams = [(); 8].map(|()| world.store.create_stream(&Clock::at(world.now), Default::default(), b"").0);
+    for of in streams {
+        flood_at_pace(&mut world, of, 3000, &[0; 200]);
+        world.settle();
+    }
+    world.store.cache.clear();
+    let config = stream::Config { max_messages: Some(10), ..Default::default() };
+    streams
+        .iter()
+        .for_each(|of| _ = world.store.update_stream(&Clock::at(world.now), *of, config.clone(), b"").unwrap());
+    let mut requests = Vec::new();
+    let mut reads_after = |world: &mut World, waited: i64| {
+        world.now += waited;
+        (0..10).for_each(|_| _ = world.store.turn(&Clock::at(world.now), &mut Quiet, &mut requests));
+        let is_read =
+            |it: &&Request| matches!(it, Request::Read { .. } | Request::Index { task: IndexTask::Read { .. }, .. });
+        requests.iter().filter(is_read).count()
+    };
+    let [first, soon, later] = [0, 1000 * MS, 1000 * MS].map(|waited| reads_after(&mut world, waited));
+    assert!((1..=2).contains(&first) && soon == first && later > first, "{first}, {soon} and {later} reads");
+    world.disk.submit(&mut requests);
+    world.settle();
+    for of in streams {
+        assert_eq!(world.store.state(of).unwrap().map(|state| state.bytes), Some(10 * 231));
+    }
 }
 
 /// The limit on bytes holds roughly also while the oldest messages of subjects are looked for.

@@ -350,6 +350,7 @@ pub struct Store {
     pub(crate) scrub: Scrub,
     pub(crate) cleaner: Cleaner,
     pub(crate) checkpoints: Checkpoints,
+    lanes: settling::Lanes,
     agenda: Agenda,
     /// For records that are put together.
     scratch: Vec<u8>,
@@ -395,6 +396,7 @@ impl Store {
             agenda: Agenda { is_cleaner_awake: true, ..Agenda::default() },
             scratch: Vec::new(),
             scanning: WorkQueue::default(),
+            lanes: Default::default(),
             withholds: false,
             is_closing: false,
             awaiting_memory: None,

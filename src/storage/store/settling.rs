@@ -1,8 +1,11 @@
 //! Settling: a stream does what its limits demand, and is given the details of the messages that it needs for that.
 
+mod lanes;
+
 use std::ops::Range;
 use std::sync::Arc;
 
+pub(super) use self::lanes::Lanes;
 use super::reads::cache::DecodedRun;
 use super::reads::indexed::Indexed;
 use super::reads::{Fetched, Pattern, Reader};
@@ -26,6 +29,13 @@ pub(super) struct Gathering {
     runs: Vec<(Range<u64>, Arc<DecodedRun>)>,
 }
 
+/// What becomes of the [lane](Lanes) of a stream that has one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lane {
+    Kept,
+    Left,
+}
+
 impl Store {
     /// Whether the publishers of a stream are to wait until its removals have got further. The store takes their messages all
     /// the same: how to slow them down is up to the protocol. A turn follows when the answer may have changed.
@@ -43,7 +53,9 @@ impl Store {
     /// Lets a stream do what its limits demand.
     pub(super) fn settle(&mut self, now: &Clock, of: StreamId) {
         let was_throttling = self.throttles_publishers(now, of);
-        self.settle_some(now, of);
+        if self.settle_some(now, of) == Lane::Left {
+            self.lanes.leave(of);
+        }
         let Some(slot) = self.streams.slot(of) else { return };
         match slot.draft.throttles_publishers_until(now.tick()) {
             Some(end) => self.streams.arm(Wake::Stream(of), Some(slot.armed.map_or(end, |armed| armed.min(end)))),
@@ -51,16 +63,17 @@ impl Store {
         }
     }
 
-    fn settle_some(&mut self, now: &Clock, of: StreamId) {
+    fn settle_some(&mut self, now: &Clock, of: StreamId) -> Lane {
         if let Some(slot) = self.streams.slot_mut(of) {
             slot.dirty = false;
             slot.draft.set_memory_supply(self.memory_supply);
             if slot.is_follower() {
-                return self.streams.forget_ids_of_follower(now, of);
+                self.streams.forget_ids_of_follower(now, of);
+                return Lane::Left;
             }
         }
         if self.writer().pause_for_room(of) {
-            return;
+            return Lane::Left;
         }
         let was_delayed = self.streams.slot(of).is_some_and(|slot| slot.doubtful.delays_state());
         self.review(now, of);
@@ -69,12 +82,12 @@ impl Store {
         let meter = WorkMeter::start();
         for _ in (0..SETTLE_ROUNDS).take_while(|_| !meter.is_step_done()) {
             if self.writer().pause_for_room(of) {
-                return;
+                return Lane::Left;
             }
             let Some(settled) =
                 self.writer().decide_unasked(now, of, |stream, draft, recorder| draft.settle(stream, now, recorder))
             else {
-                return;
+                return Lane::Left;
             };
             let slot = self.streams.slot_mut(of).expect("it has just settled");
             self.agenda.has_found |= slot.draft.is_settled();
@@ -82,36 +95,60 @@ impl Store {
                 Settled::Done => {
                     slot.matches.take_if(|_| !slot.draft.is_gathering());
                     let due = slot.draft.on(&slot.stream).next_deadline(now);
-                    return self.streams.arm(Wake::Stream(of), due);
+                    self.streams.arm(Wake::Stream(of), due);
+                    return Lane::Left;
                 }
                 // It was committed at once.
                 Settled::AfterCommit if slot.draft.pending().is_none() => {}
                 Settled::AfterCommit => {
                     self.writer().expedite(of);
-                    return self.streams.arm(Wake::Stream(of), None);
+                    self.streams.arm(Wake::Stream(of), None);
+                    return Lane::Left;
                 }
                 Settled::Again => break,
                 Settled::Needs(block) => {
-                    let indexed = match self.supply_matches(now, of, &block) {
-                        Indexed::Unknown => self.supply_oldest(now, of, &block),
-                        answer => answer,
-                    };
-                    match indexed {
-                        Indexed::Known(()) => {}
-                        Indexed::Wait => return,
-                        Indexed::Unknown => {
-                            let Some(gathering) = self.reader().gather(of, &block) else { return };
-                            let details = gathering.details();
-                            self.writer().decide_unasked(now, of, |stream, draft, recorder| {
-                                draft.supply(stream, now, details, recorder)
-                            });
-                        }
+                    if block.position.is_some()
+                        && !self.lanes.enter(now.tick(), of, slot.draft.read_load(), self.cache.figures().limit)
+                    {
+                        // Its accounts are not to take memory while it waits.
+                        let shrinks_at = slot.draft.shrinks_at();
+                        self.streams.arm(Wake::Stream(of), shrinks_at);
+                        self.writer().expedite(of);
+                        return Lane::Left;
+                    }
+                    if !self.supply(now, of, &block) {
+                        return Lane::Kept;
                     }
                     self.agenda.has_found = true;
+                    let slot = self.streams.existing(of);
+                    // A list from an index would have to be made again.
+                    if self.lanes.note_block(now.tick(), of, slot.draft.read_load()) && slot.matches.is_none() {
+                        self.lanes.leave(of);
+                    }
                 }
             }
         }
         self.streams.wake(of);
+        Lane::Kept
+    }
+
+    /// Gives a stream the details that it needs of a block. Returns `false` if it is woken when they may have come.
+    fn supply(&mut self, now: &Clock, of: StreamId, block: &Block) -> bool {
+        let indexed = match self.supply_matches(now, of, block) {
+            Indexed::Unknown => self.supply_oldest(now, of, block),
+            answer => answer,
+        };
+        match indexed {
+            Indexed::Known(()) => true,
+            Indexed::Wait => false,
+            Indexed::Unknown => {
+                let Some(gathering) = self.reader().gather(of, block) else { return false };
+                let details = gathering.details();
+                self.writer()
+                    .decide_unasked(now, of, |stream, draft, recorder| draft.supply(stream, now, details, recorder));
+                true
+            }
+        }
     }
 }
 

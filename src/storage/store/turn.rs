@@ -73,6 +73,7 @@ impl Store {
                 break;
             }
         }
+        self.lanes.hand_on(now.tick(), &mut self.streams, self.cache.figures().limit);
         let access = self.commits.access();
         debug_assert!(access != Access::None || self.log.is_at_rest(), "nothing is appended without files");
         let tidies = access == Access::ReadWrite && !self.checkpoints.is_stopping();
@@ -104,7 +105,7 @@ impl Store {
             outlet.marked(of, &marked);
         }
         self.streams.drain_resized().for_each(|of| outlet.shrunk(of));
-        let timer = self.streams.next_timer();
+        let timer = self.streams.next_timer().into_iter().chain(self.lanes.deadline()).min();
         // Nothing is cleaned during a stop: the cleaner's deadline would stay in the past, and the shard would spin.
         let cleaning = self.cleaner.deadline(&self.agenda).map(|due| due.max(now.tick()));
         let cleaning = [cleaning, self.log.idle_at(), self.log.erasing_due()].into_iter().flatten().min();

@@ -27,6 +27,8 @@ pub(super) struct CatchUp {
     /// The same since its numbers were last exact, with half of what was got through: merely keeping pace never makes them so.
     outrun: u64,
     throttled_until: Option<Tick>,
+    /// Since it last had nothing to read for.
+    blocks_read: u64,
 }
 
 impl CatchUp {
@@ -41,6 +43,7 @@ impl CatchUp {
         // One message is read by itself when the rest of its block is not needed.
         let least = if block.from == block.upto { ENTRY_LOG_BYTES.into() } else { 0 };
         self.advance(mean.saturating_mul(block.upto + 1 - block.from).max(least));
+        self.blocks_read += 1;
     }
 
     fn advance(&mut self, bytes: u64) {
@@ -67,10 +70,19 @@ impl Draft {
         self.catch_up.outrun > OUTRUN_BYTES_MIN
     }
 
+    /// The blocks that it has read without a break, and about how many its publishers are ahead by.
+    pub(crate) fn read_load(&self) -> u64 {
+        self.catch_up.blocks_read + self.catch_up.lag / u64::from(ENTRY_LOG_BYTES)
+    }
+
     /// Follows each settle.
     pub(super) fn review_catch_up(&mut self, stream: &Stream, now: Tick, settled: &Settled) {
-        if let Settled::Again = settled {
-            self.catch_up.advance(settle::SLICE as u64 * (self.bytes / (self.messages + self.owed.len()).max(1)));
+        match settled {
+            Settled::Again => {
+                self.catch_up.advance(settle::SLICE as u64 * (self.bytes / (self.messages + self.owed.len()).max(1)))
+            }
+            Settled::Done => self.catch_up.blocks_read = 0,
+            Settled::AfterCommit | Settled::Needs(_) => {}
         }
         // Without such limits, publishes add nothing to what is left to do.
         let is_harmless = !self.config.evicts_oldest() && !self.config.allow_expiry;

@@ -62,6 +62,7 @@ impl Draft {
         if self.queue.shrink(now.tick()) {
             self.overlay.shrink();
             self.ids.shrink_to(1);
+            stream.head.rest();
         }
         let vague = stream.first_vague();
         let settled = self.on(stream).settle(now, vague, recorder);
@@ -121,6 +122,11 @@ impl Draft {
         let search = *self.search.take().expect("a settle has asked for the block");
         self.fronts.iter_mut().for_each(|fronts| fronts.has_searched = matches!(search.target, Target::Front(_)));
         search
+    }
+
+    /// When a settle would give back the memory of changes that are committed.
+    pub(crate) fn shrinks_at(&self) -> Option<Tick> {
+        self.queue.shrinks_at()
     }
 
     /// Whether a purge or a rollup is under way, which may want more to be read after a settle is done.

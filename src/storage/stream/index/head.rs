@@ -88,6 +88,13 @@ impl Head {
         }
     }
 
+    /// The same for a stream that may rest from now on, with many others.
+    pub(crate) fn rest(&mut self) {
+        if self.known.capacity() > 2 * self.known.len() {
+            self.known.shrink_to_fit();
+        }
+    }
+
     /// Forgets all: nothing is known.
     pub(crate) fn clear(&mut self, upto: u64) {
         *self = Self { known: VecDeque::new(), upto };
