@@ -755,7 +755,7 @@ fn removals_that_outrun_the_disk_throttle_the_publishers_and_are_reported() {
     let by_bytes = stream::Config { max_bytes: Some(KEPT * SIZE), ..Default::default() };
     let by_age = stream::Config { max_age: Some(30 * MS), ..Default::default() };
     let (mut waits, mut inexact) = (0, 0);
-    for (seed, config) in (0..6).flat_map(|seed| [&by_count, &by_bytes, &by_age].map(|config| (seed, config))) {
+    for (seed, config) in (0..16).flat_map(|seed| [&by_count, &by_bytes, &by_age].map(|config| (seed, config))) {
         let mut world = World::new(seed, Faults::default(), Shape::Bare);
         let of = world.store.create_stream(&Clock::at(world.now), config.clone(), b"").0;
         let mut flood = |world: &mut World| {
@@ -770,8 +770,11 @@ fn removals_that_outrun_the_disk_throttle_the_publishers_and_are_reported() {
             world.store.reported_state(&Clock::at(world.now), of, true, &mut query).unwrap()
         });
         let state = state.unwrap_or_else(|| panic!("seed {seed}: it is not told within two seconds"));
+        assert!(state.last_seq > 10 * STEP as u64, "seed {seed}: {state:?}");
+        assert_eq!(state.first_time.is_some(), state.messages > 0, "seed {seed}: {state:?}");
         assert_eq!(state.messages, state.last_seq + 1 - state.first_seq, "seed {seed}");
-        if state.bytes != state.messages * SIZE {
+        assert!(state.bytes >= state.messages * SIZE, "seed {seed}: {state:?}");
+        if state.bytes > state.messages * SIZE {
             assert!(world.now - asked >= 1000 * MS, "seed {seed}: exact numbers are waited for");
             inexact += 1;
         }
