@@ -159,3 +159,27 @@ fn full_followers_replace_the_leader_that_they_block_without_a_wait() {
     assert!(longest.iter().any(|ns| *ns > 0), "no leader has resigned");
     assert!(longest.iter().all(|ns| *ns < SECOND), "{longest:?}");
 }
+
+#[test]
+fn a_backlog_costs_no_lead_unless_the_disk_stalls() {
+    for stalls in [false, true] {
+        let mut world = world_to_fill(0);
+        world.shared.large_one_in = 1;
+        world.run_for(2 * SECOND);
+        let leader = (0..world.servers.len()).find(|index| term_of(&world, *index).is_some()).expect("one leads");
+        let term = term_of(&world, leader);
+        let unflushed = |world: &World| world.servers[leader].process.as_ref().unwrap().store.log().unflushed();
+        world.servers[leader].latency_max = 100 * MS;
+        while unflushed(&world) < 40 << 20 {
+            (0..10).for_each(|_| world.ask(0, Ask::PublishRegardless));
+            world.run_for(10 * MS);
+        }
+        if stalls {
+            world.servers[leader].stalled_until = world.shared.now + 10 * SECOND;
+        }
+        world.run_for(5 * SECOND / 2);
+        assert!(unflushed(&world) > 1 << 20, "the backlog is too short to look like a stall");
+        world.run_for(5 * SECOND);
+        assert_eq!(term_of(&world, leader), term.filter(|_| !stalls), "{}", world.describe());
+    }
+}

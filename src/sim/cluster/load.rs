@@ -22,6 +22,8 @@ pub(super) enum Ask {
     /// A change that no limit refuses.
     Write,
     Publish,
+    /// As another server does, which cannot be slowed down.
+    PublishRegardless,
     Read,
     PurgeAll,
     /// A consumer with a configuration of so many bytes.
@@ -92,13 +94,14 @@ impl Leader<'_> {
 
     pub(super) fn serve(&mut self, ask: Ask) {
         let of = self.tenure.of;
-        if self.tenure.is_yielding || !self.store.has_room() || !self.store.has_room_in(of) {
+        let has_room = self.store.has_room() && self.store.has_room_in(of);
+        if self.tenure.is_yielding || !has_room && !matches!(ask, Ask::PublishRegardless) {
             return;
         }
         let (key, removes) = (self.shared.rng.usize(..SUBJECTS.len()), self.history.kind != Kind::Keys);
         match (ask, self.shared.rng.u8(..100)) {
             (Ask::PurgeAll, _) => self.begin_purge(Purge::default()),
-            (Ask::Publish, _) => self.publish(key),
+            (Ask::Publish | Ask::PublishRegardless, _) => self.publish(key),
             (Ask::Consumer(bytes), _) if self.store.has_room_for_consumer(of, bytes, 0) => self.create_consumer(bytes),
             (Ask::ConsumersAtMost(most), _) if self.store.consumers(of).count() > most => self.delete_consumer(),
             (Ask::Consumer(_) | Ask::ConsumersAtMost(_), _) => {}

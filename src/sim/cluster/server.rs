@@ -38,7 +38,7 @@ pub(super) struct Server {
     /// When the disk ends a request next.
     pub(super) disk_at: Option<Time>,
     pub(super) stalled_until: Time,
-    latency_max: i64,
+    pub(super) latency_max: i64,
     /// The serial numbers in commits that are under way.
     writing: BTreeMap<RequestId, Vec<u64>>,
     /// Its disk has been damaged.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use super::backlog::LogBacklog;
 use super::frame::{self, Fitness, Item, Sender};
 use super::group::{Common, Context, Group, Load, Repairer};
 use super::lineage::History;
@@ -70,6 +71,7 @@ pub(crate) struct Groups {
     cached_bytes: usize,
     transfers: usize,
     is_leaving: bool,
+    backlog: LogBacklog,
     /// Of the last turn.
     now: Tick,
     again: bool,
@@ -136,6 +138,7 @@ impl Groups {
             cached_bytes: 0,
             transfers: 0,
             is_leaving: false,
+            backlog: LogBacklog::default(),
             now: Tick::MIN,
             again: false,
             proposals: Vec::new(),
@@ -607,6 +610,7 @@ impl Groups {
     }
 
     fn review_fitness(&mut self, now: Tick, store: &mut Store) {
+        self.backlog.review(now, store);
         let is_slow = self.stalled_at(store).is_some_and(|due| due <= now);
         self.common.is_stalled = is_slow || store.log().fault().is_some();
         self.common.exhausted_until.take_if(|until| *until <= now);
@@ -630,7 +634,7 @@ impl Groups {
     /// group has asked for counts once it holds one up, and until it ends. If it always counted, the writes that follow an
     /// election would pass the lead around for ever where all disks are slow.
     fn stalled_at(&self, store: &Store) -> Option<Tick> {
-        let flush = self.common.flushes.front().map(|(_, since, _)| *since);
+        let flush = self.common.flushes.front().map(|(_, since, _)| self.backlog.excuse(*since));
         let blocked = store.blocked_since().filter(|_| self.common.is_stalled || store.replicas.are_held_up());
         let due = flush.into_iter().chain(blocked).min()? + STALL_NS;
         Some(if self.common.is_stalled { due } else { due.max(self.common.links.excused_until()) })

@@ -42,6 +42,7 @@
 //! **Trust.** Peers have logged in, and are believed where they follow the protocol's form. No frame, whatever it holds,
 //! makes this server panic or take unbounded memory.
 
+mod backlog;
 pub(crate) mod calendar;
 mod entries;
 mod frame;

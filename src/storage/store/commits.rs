@@ -46,7 +46,7 @@ impl Commits {
         self.access
     }
 
-    pub(super) fn proof(&self) -> Option<Durable> {
+    pub(in crate::storage) fn proof(&self) -> Option<Durable> {
         self.proof
     }
 
