@@ -307,6 +307,11 @@ impl World {
         }
     }
 
+    /// Writes go on meanwhile.
+    pub(in crate::sim) fn stall_reads(&mut self, stalls: bool) {
+        self.disks.values_mut().for_each(|disk| disk.stalls_reads = stalls);
+    }
+
     /// Whether some instance listens to a subject of that shard's clients.
     pub(in crate::sim) fn has_takers(&self, shard: u16, subject: &str) -> bool {
         self.instances[usize::from(shard)].takers(subject).next().is_some()

@@ -5,8 +5,10 @@
 //!
 //! What is said about a replicated stream waits for the proof of its group, and for a confirmation that this server
 //! still leads it. It is dropped if the leadership ends first, as the outcome is unknown then.
+//!
+//! Answers to publishes can be [delayed](Answers::delay_acks) beyond their commit. They keep their order, and others pass them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
@@ -33,7 +35,12 @@ pub(super) struct Answers {
     changes: HashMap<(AccountNo, Box<str>), Changes, RandomState>,
     /// The earliest flush that deliveries wait for. They leave in the turn after it, and answers behind them.
     pub(super) deliveries: Option<Pending>,
+    delayed: DelayedAcks,
 }
+
+/// Answers to publishes that are committed, for each stream that delays them.
+#[derive(Debug, Default)]
+struct DelayedAcks(BTreeMap<StreamId, Vec<(Head, Box<[u8]>)>>);
 
 #[derive(Clone, Copy, Debug)]
 enum Head {
@@ -44,7 +51,13 @@ enum Head {
         subject_bytes: u32,
         header_bytes: u32,
     },
-    Acks(AckRun),
+    /// The answer to one publish. Its text is its subject and its payload.
+    Ack {
+        of: StreamId,
+        account: AccountNo,
+        subject_bytes: u32,
+    },
+    Acks(StreamId, AckRun),
 }
 
 /// The acknowledgements of messages with consecutive numbers. Its text is what each has before its number, and then the reply
@@ -238,6 +251,30 @@ impl Answers {
         }
     }
 
+    /// Answers a publish, if that is wanted, when `pending` is committed.
+    #[inline]
+    pub(super) fn push_ack(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        pending: Pending,
+        account: AccountNo,
+        reply: &[u8],
+        payload: &[u8],
+    ) {
+        if reply.is_empty() {
+            return;
+        }
+        let head = Head::Ack { of, account, subject_bytes: reply.len() as u32 };
+        match self.queue_for(context, of, pending) {
+            Some((queue, pending)) => queue.push(of, pending, head, [reply, payload]),
+            None => match self.delayed.0.get_mut(&of) {
+                Some(delayed) => delayed.push((head, [reply, payload].concat().into())),
+                None => send(context.out, &Letter::to(account, reply), payload),
+            },
+        }
+    }
+
     /// Acknowledges a run of publishes when `pending` is committed.
     pub(super) fn push_acks(
         &mut self,
@@ -248,9 +285,18 @@ impl Answers {
         text: &[u8],
     ) {
         match self.queue_for(context, of, pending) {
-            Some((queue, pending)) => queue.push(of, pending, Head::Acks(acks), [text]),
-            None => Head::Acks(acks).send(context.out, text),
+            Some((queue, pending)) => queue.push(of, pending, Head::Acks(of, acks), [text]),
+            None => self.delayed.send_or_keep(context.out, Head::Acks(of, acks), text),
         }
+    }
+
+    /// Keeps the answers to the publishes of a stream back, until [`Answers::resume_acks`].
+    pub(super) fn delay_acks(&mut self, of: StreamId) {
+        self.delayed.0.entry(of).or_default();
+    }
+
+    pub(super) fn resume_acks(&mut self, out: &mut Outbox, of: StreamId) {
+        self.delayed.0.remove(&of).into_iter().flatten().for_each(|(head, text)| head.send(out, &text));
     }
 
     /// Where an answer waits, and for what. `None` if it is to be sent now.
@@ -275,7 +321,7 @@ impl Answers {
     #[inline]
     fn release_flushed(&mut self, context: &mut Context<'_>) {
         if let Some(proof) = &context.proof {
-            self.waiting.release(proof, |head, text| head.send(context.out, text));
+            self.waiting.release(proof, |head, text| self.delayed.send_or_keep(context.out, head, text));
         }
     }
 
@@ -284,7 +330,8 @@ impl Answers {
     pub(super) fn release(&mut self, context: &mut Context<'_>) {
         self.release_flushed(context);
         if !self.replicas.is_empty() {
-            self.replicated.release_each(|of| context.store.proof_of(of), |head, text| head.send(context.out, text));
+            let send = |head, text: &[u8]| self.delayed.send_or_keep(context.out, head, text);
+            self.replicated.release_each(|of| context.store.proof_of(of), send);
         }
     }
 
@@ -318,10 +365,22 @@ impl Answers {
     }
 }
 
+impl DelayedAcks {
+    #[inline]
+    fn send_or_keep(&mut self, out: &mut Outbox, head: Head, text: &[u8]) {
+        if let Head::Ack { of, .. } | Head::Acks(of, _) = head
+            && let Some(delayed) = self.0.get_mut(&of)
+        {
+            return delayed.push((head, text.into()));
+        }
+        head.send(out, text);
+    }
+}
+
 impl Head {
     #[inline]
     fn send(self, out: &mut Outbox, text: &[u8]) {
-        let Self::Acks(acks) = self else { return self.for_each(text, |letter, body| send(out, letter, body)) };
+        let Self::Acks(_, acks) = self else { return self.for_each(text, |letter, body| send(out, letter, body)) };
         acks.for_each(text, |reply, ack| {
             let to = reply_address::destination(out, acks.account, reply, ack);
             if !to.is_empty() {
@@ -338,7 +397,11 @@ impl Head {
                 let (to, body) = text.split_at(subject_bytes as usize);
                 visit(&Letter { header_bytes: header_bytes as usize, purpose, ..Letter::to(account, to) }, body);
             }
-            Self::Acks(acks) => acks.for_each(text, |to, ack| visit(&Letter::to(acks.account, to), ack)),
+            Self::Ack { account, subject_bytes, .. } => {
+                let (to, body) = text.split_at(subject_bytes as usize);
+                visit(&Letter::to(account, to), body);
+            }
+            Self::Acks(_, acks) => acks.for_each(text, |to, ack| visit(&Letter::to(acks.account, to), ack)),
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::shard::memory::Budget;
-use crate::shard::service::{Backpressure, ServiceMessage, Source};
+use crate::shard::service::{Backpressure, Source};
 use crate::storage::log::{Pending, StreamId};
 
 /// So many may wait on a stream, with so many bytes.
@@ -30,8 +30,6 @@ const LONG_BYTES: usize = WAITING_BYTES_MAX / 16;
 /// A backlog of this size does not suffer for the others of its account. It takes requests although `memory_limit` is reached: they
 /// may be about to free memory.
 const SHORT_BYTES: usize = 64 << 10;
-/// A stream that throttles its publishers suspends each after about so many bytes.
-const THROTTLED_AFTER_BYTES: usize = 64 << 10;
 const WARNING_INTERVAL_NS: i64 = 10_000_000_000;
 
 #[derive(Debug)]
@@ -202,7 +200,7 @@ pub(in crate::jetstream) struct Backlogs {
     /// In the order in which they go on.
     undecided: Vec<StreamId>,
     pub(super) budget: BacklogBudget,
-    /// Senders that wait until the backlog of a plain stream is short, or until a stream throttles its publishers no longer.
+    /// Senders that wait until the backlog of a plain stream is short.
     pressure: BTreeMap<StreamId, Backpressure>,
 }
 
@@ -218,31 +216,9 @@ impl Backlogs {
     pub(super) fn resume_senders(&mut self, context: &mut Context<'_>, streams: &Streams) {
         self.pressure.retain(|of, suspended| {
             let is_long = streams.get(*of).is_some_and(|entry| !entry.is_replica && entry.intake.backlog.is_long());
-            let waits = is_long || context.store.throttles_publishers(context.now, *of);
-            suspended.resume_if(context.out, |_| !waits);
-            waits
+            suspended.resume_if(context.out, |_| !is_long);
+            is_long
         });
-    }
-
-    /// Suspends those who publish much, if the stream throttles its publishers. What has come is stored all the same.
-    #[inline]
-    pub(super) fn throttle_publishers(
-        &mut self,
-        context: &mut Context<'_>,
-        of: StreamId,
-        mails: &[ServiceMessage<'_>],
-    ) {
-        if !context.store.throttles_publishers(context.now, of) {
-            return;
-        }
-        for mail in mails {
-            // Chance spares a client that sends little, without a count for each.
-            if context.random.usize(..THROTTLED_AFTER_BYTES)
-                < mail.subject.len() + mail.headers.len() + mail.payload.len()
-            {
-                self.pressure.entry(of).or_default().suspend(mail.source, 0, context.out);
-            }
-        }
     }
 
     /// Whether its last turn has served a request that had waited.
@@ -337,7 +313,7 @@ impl Home {
     }
 
     /// Refuses what finds no room. A sender that has named no reply subject hears nothing, so the operator is told.
-    fn overflow(&mut self, context: &mut Context<'_>, of: StreamId, waiting: &Waiting) {
+    pub(super) fn overflow(&mut self, context: &mut Context<'_>, of: StreamId, waiting: &Waiting) {
         if matches!(waiting, Waiting::Copy(_)) {
             return;
         }

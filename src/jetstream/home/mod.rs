@@ -165,7 +165,8 @@ impl Context<'_> {
 
     /// Whether a stream, its log and its group take more.
     fn has_room_in(&self, of: StreamId) -> bool {
-        self.store.has_room() && self.store.has_room_in(of) && !self.store.throttles_publishers(self.now, of)
+        let is_outrun = self.store.throttles_publishers(self.now, of) || self.store.refuses_publishers(of);
+        self.store.has_room() && self.store.has_room_in(of) && !is_outrun
     }
 
     /// Tells the cluster.
@@ -519,7 +520,7 @@ impl Home {
         self.pacing.turn(context, &self.streams, &mut self.consumers, &mut self.agenda.tasks);
         self.decide_backlogs(context);
         self.yield_finished(context);
-        self.publishing.turn(context, &self.streams);
+        self.publishing.turn(context, &self.streams, &mut self.agenda.answers);
         self.backlogs.resume_senders(context, &self.streams);
         self.throttles.review(context, &self.streams, &mut self.agenda.timers);
         self.agenda.answers.turn(context);

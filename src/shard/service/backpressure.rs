@@ -5,7 +5,7 @@
 //! socket that is not read.
 //!
 //! Other servers are not suspended, since their connections carry the traffic of many clients, and neither are services.
-//! They get an allowance, and are refused beyond it.
+//! They get an allowance, and are refused beyond it. It is larger while the disk takes little time over what is queued.
 
 use std::collections::HashMap;
 
@@ -17,6 +17,8 @@ use crate::storage::store::Store;
 
 /// Least allowance of a publisher: far more than a suspended client can have on its way.
 const ALLOWANCE_BYTES_MIN: usize = 128 << 20;
+/// A queue of this age gets no more than that: every other stream of the log waits behind it.
+const QUEUE_AGE_NS_MAX: i64 = 1_000_000_000;
 /// How long a service is asked to send less, milliseconds.
 const STALL_MS: u8 = 5;
 
@@ -57,7 +59,8 @@ impl Backpressure {
         }
     }
 
-    /// Suspends whoever publishes `bytes` to a store without room. Returns whether they are taken all the same.
+    /// Suspends whoever publishes `bytes` to a store without room, with [a queue of that age](Store::queue_age_ns).
+    /// Returns whether they are taken all the same.
     #[cold]
     pub(crate) fn admits(
         &mut self,
@@ -65,15 +68,17 @@ impl Backpressure {
         budget: &Budget,
         source: Source,
         bytes: usize,
+        queue_age_ns: i64,
         out: &mut Outbox,
     ) -> bool {
         if source.purpose().is_some() {
             out.control(ShardControl::Stall { source, millis: STALL_MS });
         }
+        let allowance = ALLOWANCE_BYTES_MIN.max(if queue_age_ns < QUEUE_AGE_NS_MAX { budget.limit() / 8 } else { 0 });
         // Nobody is left waiting for a disk that fails.
         let why = if store.log().fault().is_some() {
             "the disk fails"
-        } else if self.suspend(source, bytes, out) > ALLOWANCE_BYTES_MIN.max(budget.limit() / 8) {
+        } else if self.suspend(source, bytes, out) > allowance {
             "they come faster than the disk takes them, from a sender that cannot be slowed down"
         } else if budget.is_exhausted() {
             "memory_limit is reached"

@@ -23,6 +23,7 @@ mod crashes;
 mod importing;
 mod model;
 mod notes;
+mod outrun;
 mod promises;
 mod records;
 mod run;

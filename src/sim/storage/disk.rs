@@ -117,6 +117,8 @@ pub(in crate::sim) struct Disk {
     pending: Vec<Request>,
     /// Writes of indexes stay pending.
     pub(in crate::sim) stalls_index_writes: bool,
+    /// So do reads, of segments and of indexes.
+    pub(in crate::sim) stalls_reads: bool,
     pub(in crate::sim) faults: Faults,
     /// Every read of this file fails in this way.
     pub(in crate::sim) broken: Option<(Slot, DiskFault)>,
@@ -140,6 +142,7 @@ impl Disk {
             allows_compression: false,
             pending: Vec::new(),
             stalls_index_writes: false,
+            stalls_reads: false,
             faults: Faults::default(),
             broken: None,
             capacity: u64::MAX,
@@ -194,8 +197,12 @@ impl Disk {
 
     /// Carries out one of the requests.
     pub(in crate::sim) fn step(&mut self) -> Option<(RequestId, Outcome)> {
-        let is_stalled = |request: &Request| {
-            self.stalls_index_writes && matches!(request, Request::Index { task: IndexTask::Write(_), .. })
+        let is_stalled = |request: &Request| match request {
+            Request::Index { task: IndexTask::Write(_), .. } => self.stalls_index_writes,
+            Request::Index { task: IndexTask::Build(_) | IndexTask::Read { .. }, .. } | Request::Read { .. } => {
+                self.stalls_reads
+            }
+            _ => false,
         };
         if self.pending.iter().all(is_stalled) {
             return None;

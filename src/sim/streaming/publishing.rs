@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::world::{SECOND, World};
 use crate::config::streaming::{Options, StoreType};
+use crate::streaming::protocol::errors::TOO_FAST;
 use crate::streaming::protocol::pb;
 
 const INVALID: &str = "stan: invalid publish request";
@@ -227,4 +228,33 @@ fn a_disk_without_a_reserve_takes_no_new_channels_and_subscriptions() {
     assert_eq!(world.store(0, "bar", "1"), "stan: no space left for messages");
     assert_eq!(world.snapshot().channels.len(), 1);
     assert_eq!(world.close(0, "me"), "");
+}
+
+#[test]
+fn a_channel_that_is_outrun_delays_acknowledgements_and_then_refuses() {
+    use prost::Message;
+    let mut world = World::new(1);
+    world.connect(0, "me");
+    let send = |world: &mut World, reply, bytes| {
+        let message = World::pub_msg("foo", "g", &vec![0; bytes]).encode_to_vec();
+        world.publish(0, "_STAN.pub.test-cluster.foo", reply, &message);
+    };
+    (0..20_000).for_each(|_| send(&mut world, "_INBOX.early", 100));
+    world.settle();
+    world.options.limits.of_all.max_msgs = 10;
+    world.restart(1);
+    world.stall_reads(true);
+    let errors = |world: &mut World| {
+        Vec::from_iter(world.take("_INBOX.acks").iter().map(|got| pb::PubAck::decode(&got.payload[..]).unwrap().error))
+    };
+    for _ in 0..40 {
+        send(&mut world, "_INBOX.acks", 1 << 20);
+        world.settle();
+    }
+    assert_eq!(errors(&mut world), [[""; 8].as_slice(), &[TOO_FAST; 7]].concat());
+    world.pass(SECOND);
+    assert_eq!(errors(&mut world), [""; 25]);
+    world.stall_reads(false);
+    world.pass(SECOND);
+    assert_eq!(world.store(0, "foo", "x"), "");
 }

@@ -30,7 +30,7 @@ impl Store {
     pub(super) fn review_expiry_wait(&mut self, now: &Clock, of: StreamId) {
         let Some(slot) = self.streams.slot_mut(of) else { return };
         let Some(mut wait) = slot.expiry_wait.take() else { return };
-        let (progress, pending, armed) = (slot.draft.aging_progress(), slot.draft.pending(), slot.armed);
+        let (progress, pending) = (slot.draft.aging_progress(), slot.draft.pending());
         let has_expired = slot.draft.has_expired(&slot.stream, wait.time);
         let may_have_aged = slot.draft.may_have_aged(&slot.stream, now);
         let before = std::mem::replace(&mut wait.progress, progress);
@@ -48,7 +48,7 @@ impl Store {
             let consumers = Vec::from_iter(self.streams.consumers(of));
             return consumers.into_iter().for_each(|key| self.streams.wake_consumer(key));
         }
-        self.streams.arm(Wake::Stream(of), Some(armed.map_or(wait.deadline, |armed| armed.min(wait.deadline))));
+        self.streams.arm_by(Wake::Stream(of), wait.deadline);
         self.streams.slot_mut(of).expect("it was there a moment ago").expiry_wait = Some(wait);
     }
 }

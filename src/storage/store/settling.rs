@@ -45,6 +45,12 @@ impl Store {
             && !self.is_closing
     }
 
+    /// Whether its publishers have got so far ahead all the same that their messages are to be refused.
+    #[inline]
+    pub(crate) fn refuses_publishers(&self, of: StreamId) -> bool {
+        self.streams.slot(of).is_some_and(|slot| slot.draft.refuses_publishers()) && !self.is_closing
+    }
+
     /// The clients are about to be closed.
     pub(crate) fn throttle_publishers_no_more(&mut self) {
         self.is_closing = true;
@@ -58,7 +64,7 @@ impl Store {
         }
         let Some(slot) = self.streams.slot(of) else { return };
         match slot.draft.throttles_publishers_until(now.tick()) {
-            Some(end) => self.streams.arm(Wake::Stream(of), Some(slot.armed.map_or(end, |armed| armed.min(end)))),
+            Some(end) => self.streams.arm_by(Wake::Stream(of), end),
             None => self.agenda.needs_turn |= was_throttling,
         }
     }

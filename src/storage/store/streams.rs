@@ -186,6 +186,12 @@ impl Streams {
         }
     }
 
+    /// The same, unless it is set to an earlier time.
+    pub(super) fn arm_by(&mut self, wake: Wake, due: Tick) {
+        let earlier = self.armed(wake).and_then(|armed| *armed).filter(|armed| *armed < due);
+        self.arm(wake, earlier.or(Some(due)));
+    }
+
     /// The cleaner may have any number of timers.
     pub(super) fn arm_cleaner(&mut self, due: Tick) {
         self.timers.insert((due, Wake::Cleaner));

@@ -153,7 +153,7 @@ impl Writer<'_> {
         let (id, messages, is_with_this) = match outcome {
             Ok(None) => {
                 if !entry.config.no_ack {
-                    self.agenda.answers.push(context, of, Pending::NONE, publish.account, publish.reply, b"");
+                    self.agenda.answers.push_ack(context, of, Pending::NONE, publish.account, publish.reply, b"");
                 }
                 let due = context.now.tick() + context.server.options.batch.timeout;
                 self.agenda.timers.insert((due, Timer::Batches(of)));

@@ -200,7 +200,7 @@ impl Writer<'_> {
 
     fn tell(&mut self, context: &mut Context<'_>, of: StreamId, publish: &Publish<'_>, said: &[(Pending, String)]) {
         for (pending, text) in said {
-            self.agenda.answers.push(context, of, *pending, publish.account, publish.reply, text.as_bytes());
+            self.agenda.answers.push_ack(context, of, *pending, publish.account, publish.reply, text.as_bytes());
         }
     }
 
@@ -220,7 +220,7 @@ impl Writer<'_> {
         let id = serde_json::to_string(&String::from_utf8_lossy(id)).expect("a string always serialises");
         let answer = format!("{head}{},\"batch\":{id},\"count\":{}}}", batch.stored, batch.last);
         let after = latest(context, of);
-        self.agenda.answers.push(context, of, after, publish.account, publish.reply, answer.as_bytes());
+        self.agenda.answers.push_ack(context, of, after, publish.account, publish.reply, answer.as_bytes());
     }
 }
 

@@ -7,6 +7,7 @@ mod complete;
 pub(super) mod counters;
 mod decimal;
 pub(super) mod fast;
+mod outrun;
 pub(super) mod republish;
 mod runs;
 pub(super) mod schedules;
@@ -19,6 +20,8 @@ use self::append::{Origin, Rejection};
 use self::circles::CircleGuard;
 use self::counters::{Counter, Counters};
 use self::decimal::Decimal;
+use self::outrun::OutrunStreams;
+use super::answers::Answers;
 use super::backlog::Waiting;
 use super::notes::Notes;
 use super::positions::Positions;
@@ -46,6 +49,7 @@ const DUPLICATE: &str = "msgid is duplicate";
 pub(in crate::jetstream) struct Publishing {
     /// Publishers that wait for room in the log.
     log_pressure: Backpressure,
+    outrun: OutrunStreams,
     /// Streams that may have atomic batches which are not complete.
     batching: BTreeSet<StreamId>,
     circles: CircleGuard,
@@ -180,8 +184,9 @@ impl WaitingPublish {
 }
 
 impl Publishing {
-    pub(super) fn turn(&mut self, context: &mut Context<'_>, streams: &Streams) {
+    pub(super) fn turn(&mut self, context: &mut Context<'_>, streams: &Streams, answers: &mut Answers) {
         self.log_pressure.follow(&context.store, context.out);
+        self.outrun.review(context, answers);
         self.batching.retain(|of| streams.get(*of).is_some_and(|entry| entry.intake.batches.bytes() > 0));
     }
 
@@ -363,7 +368,7 @@ impl Writer<'_> {
         answer.extend_from_slice(&entry.ack_head);
         answer.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
         answer.extend_from_slice(more);
-        self.agenda.answers.push(context, of, after, publish.account, publish.reply, answer);
+        self.agenda.answers.push_ack(context, of, after, publish.account, publish.reply, answer);
     }
 
     pub(super) fn refuse_publish(
@@ -380,7 +385,7 @@ impl Writer<'_> {
             return;
         }
         let answer = publish_failure(&entry.config.name, error);
-        self.agenda.answers.push(context, of, after, publish.account, publish.reply, &answer);
+        self.agenda.answers.push_ack(context, of, after, publish.account, publish.reply, &answer);
     }
 }
 
@@ -398,12 +403,15 @@ impl Home {
         let Some(entry) = self.streams.get(of) else { return };
         let bytes = mail.subject.len() + mail.headers.len() + mail.payload.len();
         if !context.store.has_room() && !entry.charge.is_memory() {
-            let budget = &context.server.budget;
-            if !self.publishing.log_pressure.admits(&context.store, budget, mail.source, bytes, context.out) {
+            let (budget, age_ns) = (&context.server.budget, context.store.queue_age_ns(context.now, of));
+            if !self.publishing.log_pressure.admits(&context.store, budget, mail.source, bytes, age_ns, context.out) {
                 return self.writer().refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
             }
         }
-        self.backlogs.throttle_publishers(context, of, std::slice::from_ref(mail));
+        self.publishing.outrun.throttle(context, &mut self.agenda.answers, of, std::slice::from_ref(mail));
+        if context.store.refuses_publishers(of) {
+            return self.overflow(context, of, &Waiting::Publish(WaitingPublish::new(&publish)));
+        }
         let is_in_line = !entry.intake.backlog.is_empty() || self.backlogs.budget.defers(of, &publish);
         if entry.is_replica && !context.store.has_room_in(of) && !self.throttles.admits(context, of, mail.source, bytes)
         {

@@ -47,8 +47,9 @@ impl Throttles {
             proof: context.store.proof_of(of),
             deadline: now + STALL_NS,
         });
+        let age_ns = context.store.queue_age_ns(context.now, of);
         now < throttle.deadline
-            && throttle.pressure.admits(&context.store, &context.server.budget, source, bytes, context.out)
+            && throttle.pressure.admits(&context.store, &context.server.budget, source, bytes, age_ns, context.out)
     }
 
     /// Resumes the publishers of a replica that is served no longer.

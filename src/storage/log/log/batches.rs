@@ -33,6 +33,8 @@ pub(super) struct ClosedBatch {
     pub(super) body: Body,
     /// What was appended to it; `None` for batches of the log's own.
     pub(super) pending: Option<Pending>,
+    /// When it was begun; `None` for batches of the log's own, and for those of a commit that has failed.
+    pub(super) since: Option<Tick>,
 }
 
 impl ClosedBatch {
@@ -89,14 +91,19 @@ impl Batches {
         } else {
             Body::Filled(builder)
         };
-        self.closed.push_back(ClosedBatch { body, pending: Some(self.open_pending) });
+        let since = self.open_since.take().map(|(since, _)| since);
+        self.closed.push_back(ClosedBatch { body, pending: Some(self.open_pending), since });
         self.open_pending = self.open_pending.next();
-        self.open_since = None;
         self.open_bytes_max = commits.next_batch_bytes(segments, self.closed.iter().map(ClosedBatch::bytes));
     }
 
     pub(super) fn has_closed(&self) -> bool {
         !self.closed.is_empty()
+    }
+
+    /// Since when the oldest closed batch waits for a commit to take it.
+    pub(super) fn queued_since(&self) -> Option<Tick> {
+        self.closed.iter().find_map(|batch| batch.since)
     }
 
     /// Takes the oldest closed batch for a commit. It counts as unflushed until [`Batches::flushed`].

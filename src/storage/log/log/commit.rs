@@ -380,7 +380,7 @@ impl Commits {
         self.between_segments = true;
         for (batch, pending) in commit.batches.into_iter().rev() {
             if pending.is_some() {
-                batches.push_front(ClosedBatch { body: Body::Encoded(batch), pending });
+                batches.push_front(ClosedBatch { body: Body::Encoded(batch), pending, since: None });
             }
         }
     }

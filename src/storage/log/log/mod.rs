@@ -337,9 +337,14 @@ impl Log {
             if !idle && commits.fault().is_none() {
                 return None;
             }
-            batches.push_front(ClosedBatch { body: Body::Filled(encoder.builder()), pending: None });
+            batches.push_front(ClosedBatch { body: Body::Filled(encoder.builder()), pending: None, since: None });
         }
         commits.start(now, batches, encoder, segments, self.checkpoints.latest(), &mut self.request_ids)
+    }
+
+    /// Since when records wait behind the commit in flight.
+    pub(crate) fn queued_since(&self) -> Option<Tick> {
+        self.batches.queued_since()
     }
 
     /// When the commit in flight has begun.

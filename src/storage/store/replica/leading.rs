@@ -369,6 +369,13 @@ impl Store {
         let leader = self.streams.slot(of).and_then(|slot| slot.leader());
         leader.is_none_or(|leader| leader.sealed_bytes < UNCOMMITTED_BYTES_MAX)
     }
+
+    /// How long the oldest records have waited that a publish to a stream would queue behind, in its log or its group.
+    pub(crate) fn queue_age_ns(&self, now: &Clock, of: StreamId) -> i64 {
+        let leader = self.streams.slot(of).and_then(|slot| slot.leader());
+        let proposed = leader.and_then(|leader| leader.outstanding.front()).map(|(_, since, _)| *since);
+        self.log.queued_since().into_iter().chain(proposed).min().map_or(0, |since| now.tick() - since)
+    }
 }
 
 impl Replicator<'_> {

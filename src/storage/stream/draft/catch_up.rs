@@ -12,8 +12,10 @@ use crate::storage::stream::learning::Reading;
 const LAG_BYTES_MAX: u64 = if cfg!(test) { 8 << 20 } else { 128 << 20 };
 /// They wait no longer: a block may be unreadable, or a sender that cannot be slowed down may keep the lag up.
 const THROTTLE_NS: i64 = 1_000_000_000;
-/// What may be published then before they wait again.
+/// What may be published then before they wait again, unless the lag is half-way to refusals.
 const RESPITE_BYTES: u64 = LAG_BYTES_MAX / 32;
+/// Publishes are refused beyond this lag, since a stream that far above its limits takes the space of others.
+const REFUSAL_BYTES: u64 = 4 * LAG_BYTES_MAX;
 /// Less than this is no reason to doubt that the numbers will be exact soon.
 const OUTRUN_BYTES_MIN: u64 = 1 << 20;
 
@@ -27,6 +29,8 @@ pub(super) struct CatchUp {
     /// The same since its numbers were last exact, with half of what was got through: merely keeping pace never makes them so.
     outrun: u64,
     throttled_until: Option<Tick>,
+    /// When that had last run out, and the lag that is allowed until it begins anew.
+    respite: Option<(Tick, u64)>,
     /// Since it last had nothing to read for.
     blocks_read: u64,
 }
@@ -48,13 +52,18 @@ impl CatchUp {
 
     fn advance(&mut self, bytes: u64) {
         (self.lag, self.outrun) = (self.lag.saturating_sub(bytes), self.outrun.saturating_sub(bytes / 2));
+        self.respite.iter_mut().for_each(|(_, allowed)| *allowed = allowed.saturating_sub(bytes));
     }
 
     fn review_throttle(&mut self, now: Tick) {
-        if self.throttled_until.is_some_and(|until| until <= now) {
-            self.lag = self.lag.min(LAG_BYTES_MAX - RESPITE_BYTES);
+        if self.throttled_until.take_if(|until| *until <= now).is_some() {
+            self.respite = Some((now, self.lag + if self.lag < REFUSAL_BYTES / 2 { RESPITE_BYTES } else { 0 }));
         }
-        self.throttled_until = (self.lag > LAG_BYTES_MAX).then(|| self.throttled_until.unwrap_or(now + THROTTLE_NS));
+        // It outlasts its turn, so that all who wait hear of it.
+        let is_used_up = |(began, allowed): &(Tick, u64)| *began < now && self.lag > REFUSAL_BYTES.min(*allowed);
+        self.respite = self.respite.filter(|respite| self.lag > 0 && !is_used_up(respite));
+        let throttles = self.lag > LAG_BYTES_MAX && self.respite.is_none();
+        self.throttled_until = throttles.then(|| self.throttled_until.unwrap_or(now + THROTTLE_NS));
     }
 }
 
@@ -63,6 +72,12 @@ impl Draft {
     #[inline]
     pub(crate) fn throttles_publishers_until(&self, now: Tick) -> Option<Tick> {
         self.catch_up.throttled_until.filter(|until| now < *until)
+    }
+
+    /// Whether throttling has not kept the lag within its bound.
+    #[inline]
+    pub(crate) fn refuses_publishers(&self) -> bool {
+        self.catch_up.lag > REFUSAL_BYTES
     }
 
     /// Whether publishes may put off exact numbers for as long as they go on, or have left much to do.
