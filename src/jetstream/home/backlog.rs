@@ -19,7 +19,7 @@ use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::shard::memory::Budget;
-use crate::shard::service::{Backpressure, Source};
+use crate::shard::service::{Backpressure, Offer, Source};
 use crate::storage::log::{Pending, StreamId};
 
 /// So many may wait on a stream, with so many bytes.
@@ -298,7 +298,7 @@ impl Home {
         let entry = &self.streams[of];
         if entry.intake.backlog.is_long() && !matches!(new, Waiting::Copy(_)) {
             if entry.is_replica {
-                self.throttles.admits(context, of, source, new.bytes());
+                self.throttles.admits(context, of, Offer::new(source, new.bytes()));
             } else {
                 self.backlogs.pressure.entry(of).or_default().suspend(source, 0, context.out);
             }

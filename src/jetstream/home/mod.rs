@@ -165,8 +165,7 @@ impl Context<'_> {
 
     /// Whether a stream, its log and its group take more.
     fn has_room_in(&self, of: StreamId) -> bool {
-        let is_outrun = self.store.throttles_publishers(self.now, of) || self.store.refuses_publishers(of);
-        self.store.has_room() && self.store.has_room_in(of) && !is_outrun
+        self.store.has_room() && self.store.has_room_in(of) && !self.store.throttles_publishers(self.now, of)
     }
 
     /// Tells the cluster.

@@ -5,7 +5,8 @@
 //! socket that is not read.
 //!
 //! Other servers are not suspended, since their connections carry the traffic of many clients, and neither are services.
-//! They get an allowance, and are refused beyond it. It is larger while the disk takes little time over what is queued.
+//! They get an allowance, and are refused beyond it. A publisher that awaits its acknowledgements has a window, and
+//! stops by itself. What nobody awaits has a smaller allowance, once it keeps others waiting.
 
 use std::collections::HashMap;
 
@@ -17,16 +18,35 @@ use crate::storage::store::Store;
 
 /// Least allowance of a publisher: far more than a suspended client can have on its way.
 const ALLOWANCE_BYTES_MIN: usize = 128 << 20;
-/// A queue of this age gets no more than that: every other stream of the log waits behind it.
-const QUEUE_AGE_NS_MAX: i64 = 1_000_000_000;
 /// How long a service is asked to send less, milliseconds.
 const STALL_MS: u8 = 5;
+
+/// A publish to a store without room.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Offer {
+    pub(crate) source: Source,
+    pub(crate) bytes: usize,
+    /// Nobody awaits it, and it would keep others waiting for long.
+    pub(crate) is_excess: bool,
+}
+
+impl Offer {
+    pub(crate) fn new(source: Source, bytes: usize) -> Self {
+        Self { source, bytes, is_excess: false }
+    }
+}
+
+/// The bytes that a publisher has offered since it was suspended.
+#[derive(Clone, Copy, Debug, Default)]
+struct Offered {
+    all: usize,
+    excess: usize,
+}
 
 /// The publishers that are suspended for one reason.
 #[derive(Debug, Default)]
 pub(crate) struct Backpressure {
-    /// Each with the bytes that it has published since.
-    suspended: HashMap<Source, usize, RandomState>,
+    suspended: HashMap<Source, Offered, RandomState>,
     /// A refusal has been logged since the store last had room.
     has_warned: bool,
 }
@@ -34,12 +54,29 @@ pub(crate) struct Backpressure {
 impl Backpressure {
     /// Suspends a publisher, unless it is suspended. Gives what it has published since, `bytes` included.
     pub(crate) fn suspend(&mut self, source: Source, bytes: usize, out: &mut Outbox) -> usize {
-        let published = self.suspended.entry(source).or_insert_with(|| {
+        self.count(Offer::new(source, bytes), out).all
+    }
+
+    /// The same. Returns whether the publisher has used up its allowance.
+    pub(crate) fn overruns(&mut self, budget: &Budget, offer: Offer, out: &mut Outbox) -> bool {
+        let offered = self.count(offer, out);
+        offered.all > ALLOWANCE_BYTES_MIN.max(budget.limit() / 8)
+            || offer.is_excess && offered.excess > ALLOWANCE_BYTES_MIN
+    }
+
+    fn count(&mut self, Offer { source, bytes, is_excess }: Offer, out: &mut Outbox) -> Offered {
+        let offered = self.suspended.entry(source).or_insert_with(|| {
             out.control(ShardControl::SetSuspended { source, is_on: true });
-            0
+            Offered::default()
         });
-        *published += bytes;
-        *published
+        offered.excess += if is_excess { bytes } else { 0 };
+        // Excess that is refused must not use up the allowance of the other clients behind a route.
+        offered.all += if is_excess && offered.excess > ALLOWANCE_BYTES_MIN { 0 } else { bytes };
+        *offered
+    }
+
+    pub(crate) fn has(&self, source: Source) -> bool {
+        self.suspended.contains_key(&source)
     }
 
     /// Whether nobody is suspended.
@@ -59,26 +96,16 @@ impl Backpressure {
         }
     }
 
-    /// Suspends whoever publishes `bytes` to a store without room, with [a queue of that age](Store::queue_age_ns).
-    /// Returns whether they are taken all the same.
+    /// Suspends whoever publishes to a store without room. Returns whether the message is taken all the same.
     #[cold]
-    pub(crate) fn admits(
-        &mut self,
-        store: &Store,
-        budget: &Budget,
-        source: Source,
-        bytes: usize,
-        queue_age_ns: i64,
-        out: &mut Outbox,
-    ) -> bool {
-        if source.purpose().is_some() {
-            out.control(ShardControl::Stall { source, millis: STALL_MS });
+    pub(crate) fn admits(&mut self, store: &Store, budget: &Budget, offer: Offer, out: &mut Outbox) -> bool {
+        if offer.source.purpose().is_some() {
+            out.control(ShardControl::Stall { source: offer.source, millis: STALL_MS });
         }
-        let allowance = ALLOWANCE_BYTES_MIN.max(if queue_age_ns < QUEUE_AGE_NS_MAX { budget.limit() / 8 } else { 0 });
         // Nobody is left waiting for a disk that fails.
         let why = if store.log().fault().is_some() {
             "the disk fails"
-        } else if self.suspend(source, bytes, out) > allowance {
+        } else if self.overruns(budget, offer, out) {
             "they come faster than the disk takes them, from a sender that cannot be slowed down"
         } else if budget.is_exhausted() {
             "memory_limit is reached"

@@ -55,7 +55,7 @@ mod return_path;
 mod roster;
 pub(crate) mod signals;
 
-pub(crate) use backpressure::Backpressure;
+pub(crate) use backpressure::{Backpressure, Offer};
 pub use outbox::Outbox;
 pub(crate) use outbox::deliveries::{Deliveries, DeliveryRun};
 pub(crate) use outbox::{Letter, OutboxPosition, ServiceAction, ShardControl, TURN_BYTES};
@@ -128,6 +128,12 @@ pub struct ServiceMessage<'a> {
 }
 
 impl ServiceMessage<'_> {
+    /// Of its subject, its headers and its payload.
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.subject.len() + self.headers.len() + self.payload.len()
+    }
+
     /// Where replies end, if the message has come from a connection of this shard through service imports.
     pub(crate) fn return_path(&self) -> Option<ReturnPath> {
         self.awaited?.return_path(self.account, self.reply)

@@ -2,10 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::world::{API, SECOND, Served, World, error_of};
+use super::world::{API, SECOND, Served, World};
 
 const OLD: u64 = 20_000;
-const TOO_MANY_REQUESTS: u64 = 10167;
 const MIB: usize = 1 << 20;
 
 /// A stream that has to remove messages which are not in memory.
@@ -74,19 +73,17 @@ fn delayed_acknowledgements_leave_when_the_stream_has_caught_up_or_is_deleted() 
 }
 
 #[test]
-fn a_sender_that_waits_for_nothing_is_refused_at_a_bound_and_hears_all_answers() {
+fn only_what_nobody_awaits_is_refused_and_only_beyond_an_allowance() {
     let mut world = with_stalled_reads();
-    let mut heard = Vec::new();
-    for sent in 1..=80 {
-        publish(&mut world, "acks");
-        world.skip(SECOND / 10);
-        heard.extend(answers(&mut world).iter().map(error_of));
-        assert!(sent - heard.len() <= 11, "answers wait for more than a second");
-    }
+    let first = publish_until_delayed(&mut world);
+    (0..150).for_each(|_| publish(&mut world, ""));
+    publish(&mut world, "acks");
+    world.cid += 1;
+    publish(&mut world, "");
     world.stall_reads(false);
     world.pass(SECOND);
-    heard.extend(answers(&mut world).iter().map(error_of));
-    assert_eq!(heard, [[0; 32].as_slice(), &[TOO_MANY_REQUESTS; 48]].concat());
     publish(&mut world, "acks");
-    assert_eq!(answers(&mut world), [json!({"stream": "S", "seq": OLD + 33})]);
+    // With its subject, the 128th exceeds 128 MiB.
+    let numbers = Vec::from_iter(answers(&mut world).iter().map(|answer| answer["seq"].as_u64()));
+    assert_eq!(numbers, [first, first + 128, first + 130].map(Some));
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::world::{SECOND, World};
 use crate::config::streaming::{Options, StoreType};
-use crate::streaming::protocol::errors::TOO_FAST;
 use crate::streaming::protocol::pb;
 
 const INVALID: &str = "stan: invalid publish request";
@@ -231,7 +230,7 @@ fn a_disk_without_a_reserve_takes_no_new_channels_and_subscriptions() {
 }
 
 #[test]
-fn a_channel_that_is_outrun_delays_acknowledgements_and_then_refuses() {
+fn a_channel_that_is_outrun_delays_acknowledgements() {
     use prost::Message;
     let mut world = World::new(1);
     world.connect(0, "me");
@@ -251,9 +250,9 @@ fn a_channel_that_is_outrun_delays_acknowledgements_and_then_refuses() {
         send(&mut world, "_INBOX.acks", 1 << 20);
         world.settle();
     }
-    assert_eq!(errors(&mut world), [[""; 8].as_slice(), &[TOO_FAST; 7]].concat());
+    assert_eq!(errors(&mut world), [""; 8]);
     world.pass(SECOND);
-    assert_eq!(errors(&mut world), [""; 25]);
+    assert_eq!(errors(&mut world), [""; 32]);
     world.stall_reads(false);
     world.pass(SECOND);
     assert_eq!(world.store(0, "foo", "x"), "");

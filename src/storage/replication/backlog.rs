@@ -1,10 +1,10 @@
 //! Tells a log that has much to write from one whose disk stalls.
 //!
-//! Senders that cannot be slowed down may queue seconds of work for a sound disk. Another leader would get the same flood, and
+//! Senders that cannot be slowed down may queue seconds of work in a group, for a sound disk. Another leader would get the same flood, and
 //! the election would cost what is queued. So behind such a backlog, a flush is late only if no commit ends.
 
 use crate::base::clock::Tick;
-use crate::storage::log::{Durable, Pending};
+use crate::storage::log::{Durable, Pending, StreamId};
 use crate::storage::store::Store;
 
 /// More than the suspended publishers of a group have uncommitted.
@@ -21,15 +21,18 @@ pub(super) struct LogBacklog {
 }
 
 impl LogBacklog {
-    /// For each turn.
-    pub(super) fn review(&mut self, now: Tick, store: &Store) {
+    /// For each turn, with the streams whose groups wait for a flush.
+    pub(super) fn review(&mut self, now: Tick, store: &Store, mut waiting: impl Iterator<Item = StreamId>) {
         let proof = store.commits.proof();
-        if std::mem::replace(&mut self.proof, proof) != proof && self.end.is_some() {
+        if std::mem::replace(&mut self.proof, proof) == proof {
+            return;
+        }
+        if store.log().unflushed() > BACKLOG_BYTES && waiting.any(|of| store.uncommitted_bytes(of) > BACKLOG_BYTES) {
+            self.end = Some(store.log().pending());
+        }
+        if self.end.is_some() {
             self.advanced_at = Some(now);
             self.end.take_if(|end| store.commits.is_flushed(*end));
-        }
-        if store.log().unflushed() > BACKLOG_BYTES {
-            self.end = Some(store.log().pending());
         }
     }
 

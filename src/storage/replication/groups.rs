@@ -610,7 +610,7 @@ impl Groups {
     }
 
     fn review_fitness(&mut self, now: Tick, store: &mut Store) {
-        self.backlog.review(now, store);
+        self.backlog.review(now, store, self.common.flushes.iter().map(|(.., of)| *of));
         let is_slow = self.stalled_at(store).is_some_and(|due| due <= now);
         self.common.is_stalled = is_slow || store.log().fault().is_some();
         self.common.exhausted_until.take_if(|until| *until <= now);

@@ -45,12 +45,6 @@ impl Store {
             && !self.is_closing
     }
 
-    /// Whether its publishers have got so far ahead all the same that their messages are to be refused.
-    #[inline]
-    pub(crate) fn refuses_publishers(&self, of: StreamId) -> bool {
-        self.streams.slot(of).is_some_and(|slot| slot.draft.refuses_publishers()) && !self.is_closing
-    }
-
     /// The clients are about to be closed.
     pub(crate) fn throttle_publishers_no_more(&mut self) {
         self.is_closing = true;

@@ -3,7 +3,7 @@
 use super::log_lines::Text;
 use super::{Home, HomeContext, NoChannel, NotLed};
 use crate::base::clock::Clock;
-use crate::shard::service::{Outbox, Source};
+use crate::shard::service::{Offer, Outbox, Source};
 use crate::storage::consumer::Consumer;
 use crate::storage::store::Store;
 use crate::storage::stream::{Inbound, RefusalReason};
@@ -81,16 +81,11 @@ impl Home {
             let bytes = message.data.len();
             let crowded = self.replicated.as_mut().filter(|_| !context.store.has_room_in(stream));
             let is_crowded = crowded.map(|replicated| replicated.crowded.insert(stream)).is_some();
-            context.store.has_room() && !is_crowded || {
-                let age_ns = context.store.queue_age_ns(context.now, stream);
-                self.backpressure.admits(context.store, context.budget, source, bytes, age_ns, context.out)
-            }
+            context.store.has_room() && !is_crowded
+                || self.backpressure.admits(context.store, context.budget, Offer::new(source, bytes), context.out)
         };
         if !has_room {
             return acknowledge(context.out, reply, guid, errors::NO_MEMORY.as_bytes());
-        }
-        if context.store.refuses_publishers(stream) {
-            return acknowledge(context.out, reply, guid, errors::TOO_FAST.as_bytes());
         }
         channel.active_at = context.now.tick();
         let published = context.store.publish(context.now, stream, &inbound);

@@ -26,8 +26,6 @@ pub(crate) const INVALID_SUBSCRIPTION: &str = "stan: invalid subscription";
 pub(crate) const NO_SPACE: &str = "stan: no space left for messages";
 /// Not the reference's either: it takes messages until the kernel ends it.
 pub(crate) const NO_MEMORY: &str = "stan: no memory left for messages";
-/// Nor this: its publishers wait while it removes what a limit demands.
-pub(crate) const TOO_FAST: &str = "stan: messages come faster than the channel removes old ones";
 /// Nor this: each of its nodes goes by its own clock.
 pub(crate) const CLOCKS_DISAGREE: &str = "stan: the clocks of the nodes disagree";
 /// Nor this, as one group has all of its channels.

@@ -35,7 +35,7 @@ use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupHeader, Ttl};
 use crate::shard::routing::crossing::fast_batch_reply;
-use crate::shard::service::{Backpressure, ServiceMessage, Source, StreamOutcome};
+use crate::shard::service::{Backpressure, Offer, ServiceMessage, Source, StreamOutcome};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
@@ -43,6 +43,9 @@ use crate::wire::headers::header_value;
 
 /// What a trace says of a message whose id is known.
 const DUPLICATE: &str = "msgid is duplicate";
+
+/// What nobody awaits is [excess](Offer::is_excess) behind a queue of this age, as every other stream of the log waits for it too.
+const QUEUE_AGE_NS_MAX: i64 = 1_000_000_000;
 
 /// What one home keeps from one publish to the next, beside the intakes of its streams.
 #[derive(Debug, Default)]
@@ -401,20 +404,21 @@ impl Home {
     pub(in crate::jetstream) fn publish(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         let publish = Publish::from(mail);
         let Some(entry) = self.streams.get(of) else { return };
-        let bytes = mail.subject.len() + mail.headers.len() + mail.payload.len();
+        let offer = |context: &Context<'_>| {
+            let is_late = context.store.queue_age_ns(context.now, of) >= QUEUE_AGE_NS_MAX;
+            Offer { is_excess: is_late && mail.reply.is_empty(), ..Offer::new(mail.source, mail.bytes()) }
+        };
         if !context.store.has_room() && !entry.charge.is_memory() {
-            let (budget, age_ns) = (&context.server.budget, context.store.queue_age_ns(context.now, of));
-            if !self.publishing.log_pressure.admits(&context.store, budget, mail.source, bytes, age_ns, context.out) {
+            if !self.publishing.log_pressure.admits(&context.store, &context.server.budget, offer(context), context.out)
+            {
                 return self.writer().refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
             }
         }
-        self.publishing.outrun.throttle(context, &mut self.agenda.answers, of, std::slice::from_ref(mail));
-        if context.store.refuses_publishers(of) {
+        if !self.publishing.outrun.admits(context, &mut self.agenda.answers, of, mail) {
             return self.overflow(context, of, &Waiting::Publish(WaitingPublish::new(&publish)));
         }
         let is_in_line = !entry.intake.backlog.is_empty() || self.backlogs.budget.defers(of, &publish);
-        if entry.is_replica && !context.store.has_room_in(of) && !self.throttles.admits(context, of, mail.source, bytes)
-        {
+        if entry.is_replica && !context.store.has_room_in(of) && !self.throttles.admits(context, of, offer(context)) {
             return self.writer().refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
         }
         if is_in_line || self.store_metered(context, of, &publish).is_err() {

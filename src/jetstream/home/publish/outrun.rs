@@ -1,13 +1,14 @@
 //! Back-pressure for a stream whose publishers [outrun its removals](crate::storage::store::Store::throttles_publishers).
 //!
 //! What has come is stored all the same. The busiest clients are suspended, which does not work on other servers. So the
-//! acknowledgements are delayed too, and a publisher that waits for them slows down wherever it is.
+//! acknowledgements are delayed too, and a publisher that waits for them slows down wherever it is. One that does
+//! neither is refused beyond its allowance, once the stream is far behind.
 
 use std::collections::BTreeMap;
 
 use crate::jetstream::home::Context;
 use crate::jetstream::home::answers::Answers;
-use crate::shard::service::{Backpressure, ServiceMessage};
+use crate::shard::service::{Backpressure, Offer, ServiceMessage};
 use crate::storage::log::StreamId;
 
 /// A client is suspended after about so many bytes.
@@ -18,27 +19,27 @@ const SUSPENDED_AFTER_BYTES: usize = 64 << 10;
 pub(super) struct OutrunStreams(BTreeMap<StreamId, Backpressure>);
 
 impl OutrunStreams {
-    /// Holds the senders of these messages back, if the stream asks for that.
+    /// Holds the sender of a message back, if the stream asks for that. Returns whether the message is taken.
     #[inline]
-    pub(super) fn throttle(
+    pub(super) fn admits(
         &mut self,
         context: &mut Context<'_>,
         answers: &mut Answers,
         of: StreamId,
-        mails: &[ServiceMessage<'_>],
-    ) {
+        mail: &ServiceMessage<'_>,
+    ) -> bool {
         if !context.store.throttles_publishers(context.now, of) {
-            return;
+            return true;
         }
         answers.delay_acks(of);
-        let pressure = self.0.entry(of).or_default();
-        for mail in mails {
-            // Chance spares a client that sends little, without a count for each.
-            let bytes = mail.subject.len() + mail.headers.len() + mail.payload.len();
-            if context.random.usize(..SUSPENDED_AFTER_BYTES) < bytes {
-                pressure.suspend(mail.source, 0, context.out);
-            }
+        let (pressure, source) = (self.0.entry(of).or_default(), mail.source);
+        // Chance spares a client that sends little, without a count for each.
+        if !pressure.has(source) && context.random.usize(..SUSPENDED_AFTER_BYTES) >= mail.bytes() {
+            return true;
         }
+        let is_far_behind = context.draft(of).is_far_behind();
+        let offer = Offer { source, bytes: mail.bytes(), is_excess: mail.reply.is_empty() };
+        !(pressure.overruns(&context.server.budget, offer, context.out) && is_far_behind)
     }
 
     /// Lets the publishers go on where the stream asks for no more, or is gone.

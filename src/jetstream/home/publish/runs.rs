@@ -27,7 +27,7 @@ impl Home {
             && let Some(entry) = self.streams.get(of).filter(|entry| entry.takes_runs())
             && (context.store.has_room() || entry.charge.is_memory())
             && context.store.has_room_in(of)
-            && !context.store.refuses_publishers(of)
+            && !context.store.throttles_publishers(context.now, of)
             && !self.backlogs.budget.is_spent()
         {
             entry.gather_run(context, of, mails, &mut run);
@@ -51,7 +51,6 @@ impl Home {
         let stored = self.writer().append_run(context, of, run);
         self.backlogs.budget.charge(of, meter);
         let Some((count, after)) = stored else { return 0 };
-        self.publishing.outrun.throttle(context, &mut self.agenda.answers, of, &mails[..count]);
         let (entry, replies) = (&self.streams[of], mails[..count].iter().map(|mail| mail.reply));
         if !entry.config.no_ack && replies.clone().any(|reply| !reply.is_empty()) {
             let text = &mut self.publishing.scratch;

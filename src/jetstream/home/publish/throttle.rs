@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::base::clock::Tick;
 use crate::jetstream::home::table::Streams;
 use crate::jetstream::home::{Context, Timer, Timers};
-use crate::shard::service::{Backpressure, Source};
+use crate::shard::service::{Backpressure, Offer};
 use crate::storage::log::{Durable, StreamId};
 
 /// How long a group may commit nothing while publishers wait for it.
@@ -34,22 +34,14 @@ struct Throttle {
 impl Throttles {
     /// Suspends whoever publishes to a replica that cannot keep up. Returns whether the message is taken all the same.
     #[cold]
-    pub(in crate::jetstream::home) fn admits(
-        &mut self,
-        context: &mut Context<'_>,
-        of: StreamId,
-        source: Source,
-        bytes: usize,
-    ) -> bool {
+    pub(in crate::jetstream::home) fn admits(&mut self, context: &mut Context<'_>, of: StreamId, offer: Offer) -> bool {
         let now = context.now.tick();
         let throttle = self.by_stream.entry(of).or_insert_with(|| Throttle {
             pressure: Backpressure::default(),
             proof: context.store.proof_of(of),
             deadline: now + STALL_NS,
         });
-        let age_ns = context.store.queue_age_ns(context.now, of);
-        now < throttle.deadline
-            && throttle.pressure.admits(&context.store, &context.server.budget, source, bytes, age_ns, context.out)
+        now < throttle.deadline && throttle.pressure.admits(&context.store, &context.server.budget, offer, context.out)
     }
 
     /// Resumes the publishers of a replica that is served no longer.

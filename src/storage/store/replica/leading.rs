@@ -366,8 +366,13 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn has_room_in(&self, of: StreamId) -> bool {
-        let leader = self.streams.slot(of).and_then(|slot| slot.leader());
-        leader.is_none_or(|leader| leader.sealed_bytes < UNCOMMITTED_BYTES_MAX)
+        self.uncommitted_bytes(of) < UNCOMMITTED_BYTES_MAX
+    }
+
+    /// Of the entries that a stream has proposed, if it leads a group.
+    #[inline]
+    pub(in crate::storage) fn uncommitted_bytes(&self, of: StreamId) -> usize {
+        self.streams.slot(of).and_then(|slot| slot.leader()).map_or(0, |leader| leader.sealed_bytes)
     }
 
     /// How long the oldest records have waited that a publish to a stream would queue behind, in its log or its group.

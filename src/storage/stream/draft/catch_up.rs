@@ -10,12 +10,13 @@ use crate::storage::stream::learning::Reading;
 
 /// Publishers are throttled beyond this lag. An index covers a segment at a time, so a stream that keeps up may lag by about one.
 const LAG_BYTES_MAX: u64 = if cfg!(test) { 8 << 20 } else { 128 << 20 };
-/// They wait no longer: a block may be unreadable, or a sender that cannot be slowed down may keep the lag up.
+/// They wait no longer at a time, so that their requests do not time out.
 const THROTTLE_NS: i64 = 1_000_000_000;
-/// What may be published then before they wait again, unless the lag is half-way to refusals.
+/// What may be published then before they wait again, unless the lag is half-way to its bound.
 const RESPITE_BYTES: u64 = LAG_BYTES_MAX / 32;
-/// Publishes are refused beyond this lag, since a stream that far above its limits takes the space of others.
-const REFUSAL_BYTES: u64 = 4 * LAG_BYTES_MAX;
+/// Beyond this lag they wait for as long as the stream gets on, since it takes the space of others. If it does not, a block may be
+/// unreadable.
+const BOUND_BYTES: u64 = 4 * LAG_BYTES_MAX;
 /// Less than this is no reason to doubt that the numbers will be exact soon.
 const OUTRUN_BYTES_MIN: u64 = 1 << 20;
 
@@ -31,6 +32,8 @@ pub(super) struct CatchUp {
     throttled_until: Option<Tick>,
     /// When that had last run out, and the lag that is allowed until it begins anew.
     respite: Option<(Tick, u64)>,
+    /// It has got on since the throttle was last reviewed.
+    has_advanced: bool,
     /// Since it last had nothing to read for.
     blocks_read: u64,
 }
@@ -53,14 +56,18 @@ impl CatchUp {
     fn advance(&mut self, bytes: u64) {
         (self.lag, self.outrun) = (self.lag.saturating_sub(bytes), self.outrun.saturating_sub(bytes / 2));
         self.respite.iter_mut().for_each(|(_, allowed)| *allowed = allowed.saturating_sub(bytes));
+        self.has_advanced = true;
     }
 
     fn review_throttle(&mut self, now: Tick) {
+        if std::mem::take(&mut self.has_advanced) && self.lag > BOUND_BYTES {
+            (self.throttled_until, self.respite) = (Some(now + THROTTLE_NS), None);
+        }
         if self.throttled_until.take_if(|until| *until <= now).is_some() {
-            self.respite = Some((now, self.lag + if self.lag < REFUSAL_BYTES / 2 { RESPITE_BYTES } else { 0 }));
+            self.respite = Some((now, self.lag + if self.lag < BOUND_BYTES / 2 { RESPITE_BYTES } else { 0 }));
         }
         // It outlasts its turn, so that all who wait hear of it.
-        let is_used_up = |(began, allowed): &(Tick, u64)| *began < now && self.lag > REFUSAL_BYTES.min(*allowed);
+        let is_used_up = |(began, allowed): &(Tick, u64)| *began < now && self.lag > *allowed;
         self.respite = self.respite.filter(|respite| self.lag > 0 && !is_used_up(respite));
         let throttles = self.lag > LAG_BYTES_MAX && self.respite.is_none();
         self.throttled_until = throttles.then(|| self.throttled_until.unwrap_or(now + THROTTLE_NS));
@@ -76,8 +83,8 @@ impl Draft {
 
     /// Whether throttling has not kept the lag within its bound.
     #[inline]
-    pub(crate) fn refuses_publishers(&self) -> bool {
-        self.catch_up.lag > REFUSAL_BYTES
+    pub(crate) fn is_far_behind(&self) -> bool {
+        self.catch_up.lag > BOUND_BYTES
     }
 
     /// Whether publishes may put off exact numbers for as long as they go on, or have left much to do.
@@ -109,5 +116,28 @@ impl Draft {
             }
         }
         self.catch_up.review_throttle(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn beyond_the_bound_publishers_wait_while_the_stream_gets_on() {
+        let (mut catch_up, mut now) = (CatchUp { lag: 2 * BOUND_BYTES, ..CatchUp::default() }, Tick::new(0));
+        let mut throttles_after = |catch_up: &mut CatchUp, bytes| {
+            now = now + THROTTLE_NS * 6 / 10;
+            if bytes > 0 {
+                catch_up.advance(bytes);
+            }
+            catch_up.review_throttle(now);
+            catch_up.throttled_until.is_some()
+        };
+        assert_eq!(
+            [1, 1, 1, 0, 0, 1].map(|bytes| throttles_after(&mut catch_up, bytes)),
+            [true, true, true, true, false, true]
+        );
+        assert_eq!([BOUND_BYTES, 1].map(|bytes| throttles_after(&mut catch_up, bytes)), [true, false]);
     }
 }
