@@ -6,7 +6,7 @@
 //! What is said about a replicated stream waits for the proof of its group, and for a confirmation that this server
 //! still leads it. It is dropped if the leadership ends first, as the outcome is unknown then.
 //!
-//! Answers to publishes can be [delayed](Answers::delay_acks) beyond their commit. They keep their order, and others pass them.
+//! Answers to publishes can be [delayed](Answers::delay_acks) beyond their commit. Those of one publisher keep their order, and others pass them.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -299,6 +299,11 @@ impl Answers {
         self.delayed.0.remove(&of).into_iter().flatten().for_each(|(head, text)| head.send(out, &text));
     }
 
+    /// Sends those of publishers that await few. A publisher is known by its inbox, also behind another server.
+    pub(super) fn send_few_acks(&mut self, out: &mut Outbox, of: StreamId) {
+        self.delayed.take_few(of).into_iter().for_each(|(head, text)| head.send(out, &text));
+    }
+
     /// Where an answer waits, and for what. `None` if it is to be sent now.
     #[inline]
     fn queue_for(
@@ -366,6 +371,19 @@ impl Answers {
 }
 
 impl DelayedAcks {
+    fn take_few(&mut self, of: StreamId) -> Vec<(Head, Box<[u8]>)> {
+        const FEW: usize = 16;
+        let inbox = |(head, text): &(Head, Box<[u8]>)| {
+            let Head::Ack { subject_bytes, .. } = *head else { return None };
+            let reply = &text[..subject_bytes as usize];
+            Some(xxhash_rust::xxh3::xxh3_64(&reply[..memchr::memrchr(b'.', reply).unwrap_or(reply.len())]))
+        };
+        let Some(delayed) = self.0.get_mut(&of) else { return Vec::new() };
+        let mut counts = HashMap::<u64, usize>::new();
+        delayed.iter().filter_map(inbox).for_each(|inbox| *counts.entry(inbox).or_default() += 1);
+        delayed.extract_if(.., |ack| inbox(ack).is_some_and(|inbox| counts[&inbox] <= FEW)).collect()
+    }
+
     #[inline]
     fn send_or_keep(&mut self, out: &mut Outbox, head: Head, text: &[u8]) {
         if let Head::Ack { of, .. } | Head::Acks(of, _) = head
@@ -476,4 +494,24 @@ pub(in crate::jetstream) fn refuse(context: &mut Context<'_>, requester: &Reques
 fn refusal(context: &Context<'_>, requester: &Requester, error: &ApiError) -> Vec<u8> {
     context.server.accounts.count_refusal(requester.account);
     answers::failure(&requester.answer_type, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_publisher_that_awaits_few_acks_is_told_from_a_flood() {
+        let of = StreamId(std::num::NonZeroU64::MIN);
+        let ack = |reply: String| {
+            let head = Head::Ack { of, account: AccountNo::DEFAULT, subject_bytes: reply.len() as u32 };
+            (head, format!("{reply}{{}}").into_bytes().into())
+        };
+        let flood = (0..17).map(|number| format!("_INBOX.flood.{number}"));
+        let replies = flood.chain(["_INBOX.batch.1", "plain", "_INBOX.batch.2"].map(str::to_owned));
+        let mut delayed = DelayedAcks([(of, replies.map(ack).collect())].into());
+        let few = Vec::from_iter(delayed.take_few(of).into_iter().map(|(_, text)| text.escape_ascii().to_string()));
+        assert_eq!(few, ["_INBOX.batch.1{}", "plain{}", "_INBOX.batch.2{}"]);
+        assert_eq!(delayed.0[&of].len(), 17);
+    }
 }
