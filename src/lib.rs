@@ -33,7 +33,7 @@
 //! | Module | Is about | Parts |
 //! |---|---|---|
 //! | [`base`] | time, collections, rings, subjects | [`base::version`], [`base::sys`], [`base::text`], [`base::clock`], [`base::cluster_version`],  [`base::compact`], [`base::parts`], [`base::scan`], [`base::ring`], [`base::subject`], [`base::server_id`], [`base::work`] |
-//! | [`wire`] | the protocols of clients and servers, and what wraps them: bytes to values and back | [`wire::s2`], [`wire::websocket`], [`wire::jwt`], [`wire::tls`] |
+//! | [`wire`] | the protocols of clients and servers, and what wraps them: bytes to values and back | [`wire::s2`], [`wire::websocket`], [`wire::mqtt`], [`wire::jwt`], [`wire::tls`] |
 //! | [`config`] | options as plain values, their rules and defaults; the configuration file | |
 //! | [`host`] | what the machine must offer, and the remedy where it does not; log output | |
 //! | [`auth`] | who may connect, and what they may do | |
@@ -101,6 +101,7 @@
 //! | slow consumers | [`shard::connection`] |
 //! | services, relays, file requests | [`shard::service`] |
 //! | interest and messages between servers | [`shard::neighbours`] |
+//! | MQTT: connections; the store of sessions; the protocol between them | `shard/mqtt`, `jetstream/home/mqtt`, [`wire::mqtt::link`] |
 //! | the format on disk; recovery | [`storage::log`] |
 //! | replicas in the store; elections, doubt, transfers; the meta group | `storage/store/replica`, [`storage::replication`], `jetstream/cluster` |
 //! | logins, accounts, operators; auth callout; resolvers | [`auth`], [`auth::callout`], [`resolver`] |

@@ -36,7 +36,9 @@ use crate::config::access::authorization::{ConnectionType, Identity, User as Con
 use crate::config::access::operators::AccountToken;
 use crate::config::access::permissions as config;
 use crate::config::jetstream::{StorageLimits, Tiers};
+use crate::config::listeners::websocket::ListenerAuthorization;
 use crate::config::{DEFAULT_ACCOUNT, Options, Secret};
+use crate::wire::connect::Connect;
 use crate::wire::jwt::{moment, unix_seconds};
 use crate::wire::tls::{Subject, SubjectKey, TlsOptions};
 
@@ -75,6 +77,7 @@ pub struct AccessTable {
     clients: LoginPolicy,
     /// Credentials for the listener for WebSocket.
     websocket: LoginPolicy,
+    mqtt: LoginPolicy,
     pub(super) leafnodes: LeafnodeAccess,
     pub(super) pins: Pins,
     pub(super) proxies: Proxies,
@@ -228,7 +231,7 @@ impl AccessTable {
         table.renew_accounts(options, &described);
         table.trust = trust.map(Arc::new);
         table.add_callouts(access);
-        (table.clients, table.websocket) = table.login_policies(options);
+        [table.clients, table.websocket, table.mqtt] = table.login_policies(options);
         table.admit_leafnodes(options);
         table.pins = Pins::new(options);
         table.proxies = Proxies::new(access);
@@ -236,9 +239,9 @@ impl AccessTable {
         table
     }
 
-    /// The login policies for clients and for WebSocket. The listener for WebSocket asks for what all clients are asked for,
+    /// The login policies for clients, WebSocket and MQTT. Each of the other listeners asks for what all clients are asked for,
     /// unless it has credentials or a user for those without them; certificates name users where its own TLS says so.
-    fn login_policies(&self, options: &Options) -> (LoginPolicy, LoginPolicy) {
+    fn login_policies(&self, options: &Options) -> [LoginPolicy; 3] {
         let user = |name: &Option<String>| name.as_ref().and_then(|name| self.user_or_nkey(name)).cloned();
         let shared = SharedSecret::of(&options.auth_token, &options.user, &options.pass);
         let is_open = shared.is_none() && options.access.has_only_system_account();
@@ -247,15 +250,26 @@ impl AccessTable {
             by_subject: self.by_subject(options.tls.as_ref()),
             no_auth_user: if is_open { Some(Arc::new(User::anybody())) } else { user(&options.access.no_auth_user) },
         };
-        let Some(listener) = &options.websocket else { return (clients.clone(), clients) };
-        let asked = &listener.authorization;
-        let own = LoginPolicy {
-            shared: SharedSecret::of(&asked.token, &asked.user, &asked.pass),
-            no_auth_user: user(&listener.no_auth_user),
-            by_subject: None,
+        let of_listener = |asked: &ListenerAuthorization, no_auth_user: &Option<String>, tls: &Option<TlsOptions>| {
+            let (shared, by_subject) =
+                (SharedSecret::of(&asked.token, &asked.user, &asked.pass), self.by_subject(tls.as_ref()));
+            match shared.is_some() || no_auth_user.is_some() {
+                true => LoginPolicy { shared, by_subject, no_auth_user: user(no_auth_user) },
+                false => LoginPolicy { by_subject, ..clients.clone() },
+            }
         };
-        let websocket = if listener.has_own_credentials() { own } else { clients.clone() };
-        (clients, LoginPolicy { by_subject: self.by_subject(listener.tls.as_ref()), ..websocket })
+        let websocket = options.websocket.as_ref().map(|it| of_listener(&it.authorization, &it.no_auth_user, &it.tls));
+        let mqtt = options.mqtt.as_ref().map(|it| of_listener(&it.authorization, &it.no_auth_user, &it.tls));
+        [None, websocket, mqtt].map(|policy| policy.unwrap_or_else(|| clients.clone()))
+    }
+
+    /// A CONNECT of MQTT has only a password, which may be meant as a token or as the JWT of a user.
+    pub(crate) fn place_password(&self, kind: ConnectionType, connect: &mut Connect) {
+        if self.trust.is_some() {
+            connect.jwt = connect.pass.take();
+        } else if let Some(SharedSecret::Token(_)) = self.login_policy(kind).shared.as_deref() {
+            (connect.auth_token, connect.user) = (connect.pass.take(), None);
+        }
     }
 
     /// What a `no_auth_user` names.
@@ -280,6 +294,7 @@ impl AccessTable {
     pub(super) fn login_policy(&self, kind: ConnectionType) -> &LoginPolicy {
         match kind {
             ConnectionType::Websocket => &self.websocket,
+            ConnectionType::Mqtt | ConnectionType::MqttWs => &self.mqtt,
             ConnectionType::Leafnode => &self.leafnodes.login_policy,
             ConnectionType::LeafnodeWs => &self.leafnodes.websocket_policy,
             _ => &self.clients,
@@ -519,13 +534,14 @@ fn mapping_kinds(options: &Options) -> Vec<ConnectionType> {
     let websocket_verifies = websocket.is_some_and(|tls| tls.verify);
     let (link, own_users) = (&options.leafnodes.link, &options.leafnodes.authorization.users);
     let maps_leafnodes = link.port.is_some() && maps(link.tls.as_ref()) && own_users.is_empty();
+    let maps_mqtt = maps(options.mqtt.as_ref().and_then(|mqtt| mqtt.tls.as_ref()));
     let kinds = [
         (ConnectionType::Standard, maps(options.tls.as_ref())),
         (ConnectionType::Websocket, maps(websocket)),
         (ConnectionType::Leafnode, maps_leafnodes),
         (ConnectionType::LeafnodeWs, maps_leafnodes && websocket_verifies),
-        (ConnectionType::Mqtt, options.access.mqtt_maps_certificates),
-        (ConnectionType::MqttWs, options.access.mqtt_maps_certificates && websocket_verifies),
+        (ConnectionType::Mqtt, maps_mqtt),
+        (ConnectionType::MqttWs, maps_mqtt && websocket_verifies),
     ];
     kinds.into_iter().filter_map(|(kind, maps)| maps.then_some(kind)).collect()
 }

@@ -12,6 +12,7 @@ use crate::wire::tls::{TlsFacts, TlsOptions};
 pub(super) struct Pins {
     clients: Vec<String>,
     websocket: Vec<String>,
+    mqtt: Vec<String>,
     leafnodes: Vec<String>,
     allow_non_tls: bool,
 }
@@ -22,6 +23,7 @@ impl Pins {
         Self {
             clients: keys(options.tls.as_ref()),
             websocket: keys(options.websocket.as_ref().and_then(|listener| listener.tls.as_ref())),
+            mqtt: keys(options.mqtt_tls()),
             leafnodes: keys(options.leafnodes.link.tls.as_ref()),
             allow_non_tls: options.allow_non_tls,
         }
@@ -32,7 +34,8 @@ impl AccessTable {
     /// Whether the pins of its listener allow a connection, which is in clear without `tls`.
     pub(crate) fn pins_allow(&self, kind: ConnectionType, tls: Option<&TlsFacts>) -> bool {
         let pinned = match kind {
-            ConnectionType::Websocket | ConnectionType::LeafnodeWs => &self.pins.websocket,
+            ConnectionType::Websocket | ConnectionType::LeafnodeWs | ConnectionType::MqttWs => &self.pins.websocket,
+            ConnectionType::Mqtt => &self.pins.mqtt,
             ConnectionType::Leafnode => &self.pins.leafnodes,
             _ if tls.is_none() && self.pins.allow_non_tls => return true,
             _ => &self.pins.clients,

@@ -16,6 +16,7 @@ use crate::config::cluster::ClusterOptions;
 use crate::config::gateway::GatewayOptions;
 use crate::config::leafnodes::{LeafnodeOptions, domains};
 use crate::config::listeners::address::{ListenAddress, advertised};
+use crate::config::listeners::mqtt::MqttOptions;
 use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::machine::{MEMORY_LIMIT_MIN, Machine};
 use crate::config::reload::LogValue as _;
@@ -151,6 +152,8 @@ pub struct Options {
     pub ocsp_cache: CacheOptions,
     /// A listener for WebSocket.
     pub websocket: Option<WebsocketOptions>,
+    /// A listener for MQTT.
+    pub mqtt: Option<MqttOptions>,
     /// Port of the monitoring listener with TLS.
     pub https_port: Option<PortSpec>,
     /// Path that monitoring endpoints begin with.
@@ -161,10 +164,8 @@ pub struct Options {
     pub logfile_max_num: usize,
     /// Tokens of a subject that is subscribed to; unlimited if absent.
     pub max_sub_tokens: Option<u8>,
-    /// Log every n-th failed attempt to connect to a server for the first time.
-    pub connect_error_reports: u32,
-    /// Log every n-th failed attempt to connect to a server again.
-    pub reconnect_error_reports: u32,
+    /// Which failed attempts to connect to a server are logged.
+    pub error_reports: ErrorReports,
     /// Tags of the server.
     pub server_tags: Vec<String>,
     /// More about the server.
@@ -290,6 +291,15 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// Every n-th failed attempt is logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ErrorReports {
+    /// To connect to a server for the first time.
+    pub connect: u32,
+    /// To connect to it again.
+    pub reconnect: u32,
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {
@@ -343,13 +353,13 @@ impl Default for Options {
             ocsp: StaplingOptions::default(),
             ocsp_cache: CacheOptions::default(),
             websocket: None,
+            mqtt: None,
             https_port: None,
             http_base_path: None,
             proxy_protocol: false,
             logfile_max_num: 0,
             max_sub_tokens: None,
-            connect_error_reports: 3600,
-            reconnect_error_reports: 1,
+            error_reports: ErrorReports { connect: 3600, reconnect: 1 },
             server_tags: Vec::new(),
             server_metadata: Vec::new(),
             streaming: None,
@@ -583,6 +593,7 @@ impl Options {
         errors
             .extend(self.tls.iter().chain(of_listener).filter_map(TlsOptions::missing_certificate).map(str::to_owned));
         errors.extend(listener.iter().flat_map(|websocket| websocket.check(&self.access)));
+        errors.extend(self.mqtt_listener().iter().flat_map(|mqtt| mqtt.check(&self.access)));
         errors.extend(self.advertised().err());
         errors.extend(self.cluster.iter().flat_map(ClusterOptions::check));
         errors.extend(self.gateway.iter().flat_map(|gateway| gateway.check(self.cluster_name())));
@@ -640,6 +651,7 @@ impl Options {
         [&self.tls, &self.leafnodes.link.tls]
             .into_iter()
             .chain(self.websocket.iter().map(|websocket| &websocket.tls))
+            .chain(self.mqtt.iter().map(|mqtt| &mqtt.tls))
             .chain(self.cluster.iter().map(|cluster| &cluster.link.tls))
             .chain(self.gateway.iter().map(|gateway| &gateway.link.tls))
             .chain(gateways)
@@ -666,6 +678,7 @@ impl Options {
         if self.websocket.as_ref().is_some_and(|websocket| websocket.is_on() && websocket.tls.is_none()) {
             lines.push("Websocket not configured with TLS. DO NOT USE IN PRODUCTION!".to_owned());
         }
+        lines.extend(self.mqtt_listener().iter().flat_map(|mqtt| mqtt.advice(self)));
         let in_block = self.jetstream.as_ref().and_then(|jetstream| jetstream.store_dir.as_ref());
         if let Some((unused, used)) = self.store_dir.as_ref().zip(in_block).filter(|(unused, used)| unused != used) {
             lines.push(format!(

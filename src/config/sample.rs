@@ -41,7 +41,6 @@ fn write_row(text: &mut String, row: &KeyDescription, depth: usize) {
     match row.status {
         Status::Works => {}
         Status::NoEffect(_) => remarks.push("no effect in this version".to_owned()),
-        Status::Unavailable(feature) => remarks.push(format!("{feature} is not available in this version")),
     }
     // Writing to a String cannot fail.
     let _ = writeln!(text, "\n{indent}# {} ({}).", row.help, remarks.join("; "));

@@ -17,6 +17,8 @@ pub(crate) struct Ports {
     pub(crate) cluster: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) websocket: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) mqtt: Vec<String>,
 }
 
 /// The file on disk; dropping this removes it.

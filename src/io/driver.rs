@@ -15,7 +15,7 @@ use crossbeam_channel::{Receiver, Sender};
 use super::net::acceptor::Acceptor;
 use super::net::logins::Logins;
 use super::net::sockets::{Carrier, ListenerNumber, Sockets};
-use super::net::tls::handshakes::{Handshakes, Opening, Outcome, Place};
+use super::net::tls::handshakes::{Handshake, Handshakes, Opening, Outcome, Place};
 use super::net::upgrades::{Upgraded, Upgrades};
 use crate::auth::Decision;
 use crate::base::clock::Clock;
@@ -37,6 +37,8 @@ use crate::storage::log::LogId;
 pub(crate) enum Order {
     /// Take over a connection that another shard has accepted.
     Adopt(TcpStream, SocketAddr),
+    /// The same for MQTT.
+    AdoptMqtt(TcpStream, SocketAddr),
     /// The verdict about a login that took long.
     LoginDecided {
         /// Slot of the connection.
@@ -156,6 +158,8 @@ pub struct Plan {
     pub(crate) listeners: Vec<Vec<TcpListener>>,
     /// The same for WebSocket, and where its connections go first.
     pub(crate) websocket: Option<(Vec<TcpListener>, Upgrades)>,
+    /// The same for MQTT, and who does its handshakes if it has TLS.
+    pub(crate) mqtt: Option<(Vec<TcpListener>, Option<Handshakes>)>,
     /// Zero of the clock that all shards share.
     pub(crate) epoch: Instant,
     /// Longest spin between turns.
@@ -203,14 +207,20 @@ const ACCEPTS_PER_TURN: usize = 16;
 /// When the poller cannot be set up or fails for good.
 pub(crate) fn run(plan: Plan, started: impl FnOnce()) -> std::io::Result<()> {
     let Plan { mut shard, io, service, shared, orders, all_orders, .. } = plan;
-    let Plan { logins, opening, listeners, websocket, epoch, spin, .. } = plan;
+    let Plan { logins, opening, listeners, websocket, mqtt, epoch, spin, .. } = plan;
     let (handshakes, opening) = opening.unzip();
     let mut sockets = Sockets::new(shard.id(), io, all_orders.bells.clone(), epoch, logins, handshakes)?;
     let mut ports = Vec::new();
-    let websocket = websocket.map(|(listeners, upgrades)| (listeners, Some(upgrades)));
-    for (listeners, upgrades) in websocket.into_iter().chain(listeners.into_iter().map(|plain| (plain, None))) {
+    let websocket = websocket.map(|(listeners, upgrades)| (listeners, Protocol::WebSocket(upgrades)));
+    let mqtt = mqtt.map(|(listeners, handshakes)| {
+        sockets.mqtt_handshakes = handshakes;
+        (listeners, Protocol::Mqtt)
+    });
+    for (listeners, protocol) in
+        websocket.into_iter().chain(mqtt).chain(listeners.into_iter().map(|plain| (plain, Protocol::Nats)))
+    {
         let acceptor = Acceptor::new(listeners)?;
-        ports.push(Port { number: sockets.listen(acceptor.descriptor())?, acceptor, upgrades });
+        ports.push(Port { number: sockets.listen(acceptor.descriptor())?, acceptor, protocol });
     }
     let directory = service.map(|plan| plan.install(&mut shard, &mut sockets)).transpose()?.flatten();
     started();
@@ -235,8 +245,14 @@ pub(crate) fn run(plan: Plan, started: impl FnOnce()) -> std::io::Result<()> {
 struct Port {
     number: ListenerNumber,
     acceptor: Acceptor,
-    /// Whatever comes to the WebSocket listener has to become a WebSocket first, elsewhere.
-    upgrades: Option<Upgrades>,
+    protocol: Protocol,
+}
+
+enum Protocol {
+    Nats,
+    Mqtt,
+    /// Whatever comes to this listener has to become a WebSocket first, elsewhere.
+    WebSocket(Upgrades),
 }
 
 struct Driver {
@@ -388,7 +404,8 @@ impl Driver {
     fn obey(&mut self, order: Order) -> std::io::Result<()> {
         let (shard, sockets) = (&mut self.shard, &mut self.sockets);
         match order {
-            Order::Adopt(stream, peer) => adopt(shard, sockets, self.opening, stream, peer),
+            Order::Adopt(stream, peer) => adopt(shard, sockets, self.opening, false, stream, peer),
+            Order::AdoptMqtt(stream, peer) => adopt_mqtt(shard, sockets, stream, peer),
             Order::AdoptWebSocket(upgraded) => adopt_websocket(shard, sockets, *upgraded),
             Order::AdoptNeighbour(link, established) => adopt_neighbour(shard, sockets, link, *established),
             Order::Instruct(id, instruction) => shard.instruct(sockets, id, instruction),
@@ -446,26 +463,40 @@ impl Driver {
 
     fn accept(&mut self) {
         let own = self.shard.id();
-        for Port { acceptor, upgrades, .. } in self.ports.iter_mut().filter(|port| port.acceptor.is_ready()) {
+        for Port { acceptor, protocol, .. } in self.ports.iter_mut().filter(|port| port.acceptor.is_ready()) {
             for _ in 0..ACCEPTS_PER_TURN {
                 let Some((stream, peer)) = acceptor.next() else { break };
-                if let Some(upgrades) = upgrades {
+                if let Protocol::WebSocket(upgrades) = protocol {
                     prepare(&stream, peer);
                     upgrades.begin(stream, peer, own);
                     continue;
                 }
-                let chosen = self.shared.place(own);
-                if chosen == own {
-                    adopt(&mut self.shard, &mut self.sockets, self.opening, stream, peer);
-                } else {
-                    self.all_orders.give(chosen.into(), Order::Adopt(stream, peer));
+                match (self.shared.place(own), matches!(protocol, Protocol::Mqtt)) {
+                    (chosen, false) if chosen == own => {
+                        adopt(&mut self.shard, &mut self.sockets, self.opening, false, stream, peer)
+                    }
+                    (chosen, true) if chosen == own => adopt_mqtt(&mut self.shard, &mut self.sockets, stream, peer),
+                    (chosen, false) => self.all_orders.give(chosen.into(), Order::Adopt(stream, peer)),
+                    (chosen, true) => self.all_orders.give(chosen.into(), Order::AdoptMqtt(stream, peer)),
                 }
             }
         }
     }
 }
 
-fn adopt(shard: &mut Shard, sockets: &mut Sockets, opening: Option<Opening>, stream: TcpStream, peer: SocketAddr) {
+fn adopt_mqtt(shard: &mut Shard, sockets: &mut Sockets, stream: TcpStream, peer: SocketAddr) {
+    let opening = Opening { proxied: false, handshake: Handshake::First, is_mqtt: true };
+    adopt(shard, sockets, sockets.mqtt_handshakes.as_ref().map(|_| opening), true, stream, peer);
+}
+
+fn adopt(
+    shard: &mut Shard,
+    sockets: &mut Sockets,
+    opening: Option<Opening>,
+    is_mqtt: bool,
+    stream: TcpStream,
+    peer: SocketAddr,
+) {
     prepare(&stream, peer);
     let link = match opening {
         None => Carrier::Plain(stream),
@@ -476,10 +507,10 @@ fn adopt(shard: &mut Shard, sockets: &mut Sockets, opening: Option<Opening>, str
         return shard.disown();
     }
     let Some(opening) = opening else {
-        shard.accept(sockets, peer);
+        shard.open(sockets, peer, Arrival { is_mqtt, ..Arrival::of(Greeting::Open) });
         return;
     };
-    if let Some(slot) = shard.accept_for_handshake(sockets, peer, opening.greets())
+    if let Some(slot) = shard.accept_for_handshake(sockets, peer, opening.greets(), is_mqtt)
         && !opening.greets()
         && let Err(error) = sockets.hand_over(slot)
     {
@@ -494,7 +525,11 @@ fn adopt_websocket(shard: &mut Shard, sockets: &mut Sockets, mut upgraded: Upgra
         log_unwatched(&format!("a connection from {peer}"), &error);
         return shard.disown();
     }
-    shard.open(sockets, peer, Arrival { greeting: Greeting::Open, tls, websocket: Some(facts) });
+    shard.open(
+        sockets,
+        peer,
+        Arrival { greeting: Greeting::Open, tls, is_mqtt: facts.is_mqtt, websocket: Some(facts) },
+    );
 }
 
 fn adopt_neighbour(shard: &mut Shard, sockets: &mut Sockets, link: Carrier, established: Established) {

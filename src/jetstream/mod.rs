@@ -109,6 +109,7 @@ struct Server {
     /// The largest message that clients may publish.
     max_payload: usize,
     has_scoped_acks: bool,
+    system_account: Option<crate::auth::AccountNo>,
     accounts: Accounts,
     budget: Arc<Budget>,
     /// The clients of NATS Streaming are served too.

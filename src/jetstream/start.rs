@@ -147,6 +147,7 @@ impl<'a> Instances<'a> {
             options: self.options.clone(),
             id: String::new(),
             name: String::new(),
+            system_account: None,
             max_payload: 0,
             has_scoped_acks: false,
             budget: Arc::default(),

@@ -101,6 +101,7 @@ pub(super) fn facts() -> Facts {
         more_addresses: Vec::new(),
         monitoring_port: 8222,
         websocket_port: None,
+        mqtt_port: None,
         ocsp_cache: Default::default(),
         options: Arc::new(Options::default()),
         access: Arc::new(AccessTable::new(&Options::default())),

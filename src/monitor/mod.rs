@@ -70,6 +70,8 @@ pub struct Facts {
     pub(crate) monitoring_port: u16,
     /// Port of the WebSocket listener; `None` without one.
     pub(crate) websocket_port: Option<u16>,
+    /// The same for MQTT.
+    pub(crate) mqtt_port: Option<u16>,
     /// The options in force.
     pub(crate) options: Arc<Options>,
     /// The accounts in force.

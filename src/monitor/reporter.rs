@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use super::go_json::Layout;
@@ -21,7 +22,7 @@ use super::pages::statsz::{Statsz, statsz};
 use super::pages::subsz::{SubszParams, subsz};
 use super::pages::varz::{self, Surroundings, varz};
 use super::process::ProcessUsage;
-use super::{Query, ServiceReport, ServiceWant, Source};
+use super::{Facts, Query, ServiceReport, ServiceWant, Source};
 use crate::base::clock::Moment;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::shard::system::Mailbox;
@@ -172,11 +173,17 @@ impl Reporter {
     }
 }
 
+fn mqtt_warnings(facts: &Facts) -> BTreeSet<String> {
+    let accounts = facts.access.present().map(|(_, account)| account);
+    let unserved = accounts.filter(|account| account.load.mqtt.unserved_shards.load(Relaxed) > 0);
+    unserved.map(|account| format!("MQTT: account '{}' is not served by its stream $MQTT", account.name)).collect()
+}
+
 /// As [`Reporter::health`], without a line in the log.
 pub(super) fn health(source: &dyn Source, params: &HealthzParams) -> Result<Health, Unmade> {
     let facts = source.facts();
     let faults = if facts.stores { source.faults() } else { Vec::new() };
-    let warnings = RefCell::new(BTreeSet::new());
+    let warnings = RefCell::new(mqtt_warnings(&facts));
     let note_warnings = |shards: &Vec<ShardSnapshot>| {
         warnings.borrow_mut().extend(shards.iter().flat_map(|shard| &shard.service).flat_map(|it| it.warnings.clone()));
     };

@@ -78,8 +78,7 @@ pub struct Server {
     /// Disconnects when all shards have let go of the store of the services that were removed last.
     closing: Option<Receiver<()>>,
     budget: Arc<Budget>,
-    /// Empty if there is no listener for WebSocket clients.
-    websocket_addresses: Vec<SocketAddr>,
+    side_ports: SidePorts,
     threads: Vec<JoinHandle<io::Result<()>>>,
     /// Where clients connect: for each host of the options the addresses that it means, at least one.
     addresses: Vec<Vec<SocketAddr>>,
@@ -96,6 +95,14 @@ pub struct Server {
     ocsp: Ocsp,
     /// The server whose clients NATS Streaming serves. This one has no addresses then.
     outer: Option<Outer>,
+}
+
+/// The listeners for clients beside that of NATS. One that is off has no addresses.
+#[derive(Debug)]
+struct SidePorts {
+    websocket: Vec<SocketAddr>,
+    mqtt: Vec<SocketAddr>,
+    mqtt_handshakes: Option<Handshakes>,
 }
 
 impl Server {
@@ -171,6 +178,7 @@ impl Server {
             |tls: Option<&TlsOptions>| tls.map(|tls| load_tls(tls, &mut ocsp)).transpose().map_err(StartError::Tls);
         let clients = load(options.tls.as_ref())?;
         let websocket = load(options.websocket.as_ref().and_then(|websocket| websocket.tls.as_ref()))?;
+        let mqtt = load(options.mqtt_tls())?;
         let of_servers = Certificates::load(options, &mut ocsp).map_err(StartError::Tls)?;
         ocsp.start().map_err(StartError::Thread)?;
         if let Some(context) = clients {
@@ -182,9 +190,9 @@ impl Server {
                 }
             }
         }
-        if let Some((current, context)) = self.upgrades.as_ref().and_then(Upgrades::context).zip(websocket) {
-            current.replace(context);
-        }
+        let websocket = self.upgrades.as_ref().and_then(Upgrades::context).zip(websocket);
+        let mqtt = self.side_ports.mqtt_handshakes.as_ref().and_then(Handshakes::context).zip(mqtt);
+        websocket.into_iter().chain(mqtt).for_each(|(current, context)| current.replace(context));
         self.certificates = Arc::new(of_servers);
         self.ocsp = ocsp;
         Ok(())
@@ -263,7 +271,7 @@ impl Server {
             options: options.clone(),
             access: self.access.clone(),
             info: self.info.clone(),
-            websocket_port: self.websocket_addresses.first().map(SocketAddr::port),
+            websocket_port: self.side_ports.websocket.first().map(SocketAddr::port),
             certificates: self.certificates.clone(),
             is_standby: self.is_standby,
         }
@@ -342,7 +350,7 @@ fn opening(options: &Options) -> Option<Opening> {
         Some(HandshakeFirst::Within(time)) => Handshake::FirstWithin { time, is_optional: optional },
     };
     let proxied = options.proxy_protocol;
-    (proxied || handshake != Handshake::None).then_some(Opening { proxied, handshake })
+    (proxied || handshake != Handshake::None).then_some(Opening { proxied, handshake, is_mqtt: false })
 }
 
 fn load_tls(options: &TlsOptions, ocsp: &mut Ocsp) -> Result<Context, LoadError> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use glommio::{LocalExecutorBuilder, Placement};
 
+use super::SidePorts;
 use super::{MonitorHandle, Server, advertised, first_address, load_tls, notice, opening};
 use crate::auth::AccessTable;
 use crate::auth::callout::request::ServerKeys;
@@ -81,6 +82,7 @@ struct ShardParts {
     orders: Receiver<Order>,
     listeners: Vec<Vec<TcpListener>>,
     websocket: Option<Vec<TcpListener>>,
+    mqtt: Option<Vec<TcpListener>>,
     service: Option<ServicePlan>,
 }
 
@@ -126,7 +128,12 @@ impl Server {
         let shards = options.cores.len();
         let mut ocsp = Ocsp::new(options, None);
         let websocket = options.websocket.as_ref().filter(|websocket| websocket.port.is_some());
-        let websocket = websocket.map(|options| listen_for_websocket(options, shards, &mut ocsp)).transpose()?;
+        let mqtt = options.mqtt_listener();
+        let websocket =
+            websocket.map(|options| listen_for_websocket(options, mqtt.is_some(), shards, &mut ocsp)).transpose()?;
+        let mqtt_tls = options.mqtt_tls().map(|tls| load_tls(tls, &mut ocsp)).transpose().map_err(StartError::Tls)?;
+        let mqtt = mqtt.map(|mqtt| bind(mqtt.host(), mqtt.port.unwrap_or(PortSpec::Any), shards)).transpose()?;
+        let (mqtt_addresses, mqtt_listeners) = mqtt.unwrap_or_default();
         let tls = options.tls.as_ref().map(|tls| load_tls(tls, &mut ocsp)).transpose().map_err(StartError::Tls)?;
         let (addresses, listeners) = listen_for_clients(options, shards)?;
         let certificates = Arc::new(Certificates::load(options, &mut ocsp).map_err(StartError::Tls)?);
@@ -144,6 +151,8 @@ impl Server {
         let is_needed = tls.is_some() || options.proxy_protocol;
         let handshakes = is_needed.then(|| Handshakes::start(tls, &orders)).transpose();
         let handshakes = handshakes.map_err(StartError::Handshakes)?;
+        let mqtt_handshakes =
+            mqtt_tls.map(|tls| Handshakes::start(Some(tls), &orders)).transpose().map_err(StartError::Handshakes)?;
         let (websocket_listeners, upgrades) = websocket
             .map(|found| {
                 let upgrades =
@@ -172,7 +181,7 @@ impl Server {
             closing: None,
             is_standby,
             budget: Arc::new(Budget::new(options.memory_limit())),
-            websocket_addresses,
+            side_ports: SidePorts { websocket: websocket_addresses, mqtt: mqtt_addresses, mqtt_handshakes },
             threads: Vec::with_capacity(shards),
             addresses,
             started: Moment::now(),
@@ -186,9 +195,10 @@ impl Server {
             ocsp,
         };
         let (mut services, mut websocket) = (services.into_iter(), websocket_listeners.unwrap_or_default().into_iter());
+        let mut mqtt = mqtt_listeners.into_iter();
         let parts = receivers.into_iter().zip(listeners).map(|(orders, listeners)| {
             let (websocket, service) = (websocket.next(), services.next().flatten());
-            ShardParts { orders, listeners, websocket, service }
+            ShardParts { orders, listeners, websocket, mqtt: mqtt.next(), service }
         });
         server.start_shards(options, parts.collect())?;
         let unserved = |error| StartError::Persistence("STREAM", CannotStart::Io(error));
@@ -222,12 +232,13 @@ impl Server {
         let (started, all_started) = bounded(shards);
         for ((parts, links), cpu) in parts.into_iter().zip(links).zip(&options.cores) {
             let id = self.threads.len();
-            let ShardParts { orders, listeners, websocket, service } = parts;
+            let ShardParts { orders, listeners, websocket, mqtt, service } = parts;
             let (shared, config, cpu) = (self.shared.clone(), config.clone(), *cpu);
             let (all_orders, logins) = (self.shards.orders.clone(), logins.clone());
             let spin = Duration::from_micros(options.spin_us);
             let opening = self.handshakes.clone().zip(opening(options));
             let websocket = websocket.zip(self.upgrades.clone());
+            let mqtt = mqtt.map(|listeners| (listeners, self.side_ports.mqtt_handshakes.clone()));
             let started = started.clone();
             let (is_pinned, memory) = (options.cores_are_pinned, (options.ring_depth, options.io_memory));
             let done = started.clone();
@@ -250,6 +261,7 @@ impl Server {
                     opening,
                     listeners,
                     websocket,
+                    mqtt,
                     epoch,
                     spin,
                 };
@@ -380,6 +392,7 @@ impl WebSocketStart {
 
 fn listen_for_websocket(
     options: &WebsocketOptions,
+    takes_mqtt: bool,
     shards: usize,
     ocsp: &mut Ocsp,
 ) -> Result<WebSocketStart, StartError> {
@@ -388,6 +401,7 @@ fn listen_for_websocket(
     let (addresses, listeners) = bind(&host, options.port.unwrap_or(PortSpec::Any), shards)?;
     let rules = Rules {
         tls: tls.is_some(),
+        takes_mqtt,
         same_origin: options.same_origin,
         compression: options.compression,
         origins: options.allowed_origins.iter().filter_map(|text| websocket::origin(text)).collect(),

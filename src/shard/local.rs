@@ -13,6 +13,7 @@ use super::connection::pacing::pace_bytes;
 use super::connection::timers::Timers;
 use super::links::batch::Origin;
 use super::memory::Meter;
+use super::mqtt::Mqtt;
 use super::neighbours::handover::ClusterNotice;
 use super::routing::latency::Latencies;
 use super::routing::traced::Tracer;
@@ -57,6 +58,7 @@ pub(crate) struct Local {
     pub(super) hasher: RandomState,
     pub(super) tracer: Tracer,
     pub(super) latencies: Latencies,
+    pub(super) mqtt: Mqtt,
     /// Time of this turn.
     pub(super) now: u64,
 }
@@ -116,6 +118,7 @@ impl Local {
             hasher: RandomState::default(),
             tracer: Tracer::new(),
             latencies: Latencies::default(),
+            mqtt: Mqtt::default(),
             now: 0,
             cluster: Arc::default(),
             client_pauses: ClientPauses::default(),

@@ -394,6 +394,7 @@ impl Local {
             Input::Partial(bytes) | Input::Paused(bytes) => bytes.len(),
             Input::Block { block, .. } => block.len(),
         };
+        let input = input + if conn.socket.is_mqtt { self.mqtt.held_bytes(slot) } else { 0 };
         let bytes =
             if conn.closing.is_some() { 0 } else { input + conn.inflow.read_ahead_bytes() + conn.out.pending() };
         self.meter.connections = self.meter.connections + bytes - std::mem::replace(&mut conn.charged, bytes);

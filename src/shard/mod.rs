@@ -37,7 +37,7 @@
 //! 3. Each connection that has something to read: receive, look at the rings again (next section), then parse and
 //!    execute. A read is bounded, and so is the number of reads in a turn, so that a turn stays short.
 //! 4. If a service lives in the shard: it gets the frames of [`peers`] and what else has come for it, and what it wants
-//!    is done ([`service`]).
+//!    is done ([`service`]). The links of [`mqtt`] work before and after that.
 //! 5. The end of the turn: changed interest to all shards, message batches to all shards, doorbells to those that
 //!    sleep, and only then writes to sockets, one for each connection that has output.
 //!
@@ -79,6 +79,7 @@ mod ledger;
 pub mod links;
 mod local;
 pub mod memory;
+mod mqtt;
 pub mod neighbours;
 pub(crate) mod peers;
 mod reload;
@@ -117,6 +118,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::digit;
 use crate::config::Options;
 use crate::config::access::authorization::ConnectionType;
+use crate::config::listeners::mqtt::MqttSettings;
 use crate::config::rates::Rates;
 use crate::wire::info::ServerInfo;
 
@@ -161,6 +163,10 @@ pub struct Config {
     pub websocket_ping_interval: u64,
     /// As `auth_timeout`, for those.
     pub websocket_auth_timeout: u64,
+    /// As `auth_timeout`, for clients of MQTT.
+    pub mqtt_auth_timeout: u64,
+    /// Their other settings.
+    pub mqtt: MqttSettings,
     /// Name of the server's cluster, if it has gateways.
     pub gateway: Option<Arc<str>>,
     /// Clients of other servers may use the services of this one.
@@ -199,6 +205,7 @@ impl Config {
         let websocket = options.websocket.as_ref();
         let websocket_ping_interval = websocket.and_then(|websocket| websocket.ping_interval);
         let websocket_auth_timeout = websocket.and_then(|websocket| websocket.authorization.timeout);
+        let mqtt_auth_timeout = options.mqtt.as_ref().and_then(|mqtt| mqtt.authorization.timeout);
         Self {
             max_payload: options.max_payload,
             max_control_line: options.max_control_line,
@@ -230,6 +237,8 @@ impl Config {
             has_other_servers: options.has_links() || options.streaming_elsewhere().is_some(),
             websocket_ping_interval: nanos(websocket_ping_interval.unwrap_or(options.ping_interval)),
             websocket_auth_timeout: nanos(websocket_auth_timeout.unwrap_or_else(|| options.auth_timeout())),
+            mqtt_auth_timeout: nanos(mqtt_auth_timeout.unwrap_or_else(|| options.auth_timeout())),
+            mqtt: MqttSettings::of(options),
             gateway: options.gateway.as_ref().map(|gateway| gateway.name.as_str().into()),
         }
     }
@@ -253,7 +262,11 @@ impl Config {
 
     /// Time for CONNECT to come over a connection of this kind.
     fn auth_timeout(&self, kind: ConnectionType) -> u64 {
-        if kind == ConnectionType::Websocket { self.websocket_auth_timeout } else { self.auth_timeout }
+        match kind {
+            ConnectionType::Websocket => self.websocket_auth_timeout,
+            ConnectionType::Mqtt | ConnectionType::MqttWs => self.mqtt_auth_timeout,
+            _ => self.auth_timeout,
+        }
     }
 }
 

@@ -71,7 +71,9 @@ impl Shard {
         if !self.peers.is_empty() {
             self.read_links(io);
         }
+        self.run_mqtt_links(io);
         let served = self.run_service(io);
+        self.run_mqtt_links(io);
         self.finish(io);
         let worked = had_work || looked || served;
         if worked {
@@ -80,6 +82,7 @@ impl Shard {
         }
         if !self.local.due.ready.is_empty()
             || self.router.siblings.has_input()
+            || self.local.mqtt.has_work()
             || self.service.goes_on(&self.local, &self.router.accounts, &self.router.siblings)
             || self.links_go_on()
         {
@@ -122,7 +125,7 @@ impl Shard {
         let (now, replies) = (self.local.now, self.router.neighbours.replies.due_at());
         let of_clients = [self.local.due.timers.next(), self.reader.admission.deadline(), self.new_accounts.deadline()];
         let others = [trim, replies, self.service.due_at(now), self.peers.deadline(), self.local.latencies.due_at(now)];
-        of_clients.into_iter().chain(others).flatten().min()
+        of_clients.into_iter().chain(others).chain([self.local.mqtt.deadline()]).flatten().min()
     }
 
     /// Whether there may be buffers for reuse. Timers write too, without making the shard busy.
@@ -306,6 +309,7 @@ impl Shard {
             self.local.buffers.trim();
             self.router.trim();
             self.reader.trim();
+            self.local.mqtt.trim();
             self.trim_service();
             io.rest();
         }

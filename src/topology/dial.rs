@@ -81,7 +81,7 @@ impl Attempts {
 
     /// Whether the last one is worth more than a debug line.
     pub(super) fn is_reported(self, options: &Options) -> bool {
-        let every = if self.has_succeeded { options.reconnect_error_reports } else { options.connect_error_reports };
+        let every = if self.has_succeeded { options.error_reports.reconnect } else { options.error_reports.connect };
         self.count == 1 || self.count.is_multiple_of(every)
     }
 
@@ -147,7 +147,10 @@ mod tests {
 
     #[test]
     fn first_and_later_connections_are_reported_at_their_own_intervals() {
-        let options = Options { connect_error_reports: 3, reconnect_error_reports: 2, ..Options::default() };
+        let options = Options {
+            error_reports: crate::config::options::ErrorReports { connect: 3, reconnect: 2 },
+            ..Options::default()
+        };
         let reported = |mut attempts: Attempts| -> Vec<u32> {
             (0..6).filter_map(|_| Some(attempts.count()).filter(|_| attempts.is_reported(&options))).collect()
         };

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::mqtt::Reason;
+
 /// Why a connection is closed: the `-ERR` text, if the client is told, and the reason shown by `/connz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseReason {
@@ -61,6 +63,8 @@ pub enum CloseReason {
     Lapsed(Lapse),
     /// It has not come through a trusted proxy.
     Proxy(ProxyFault),
+    /// Of a client of MQTT.
+    Mqtt(Reason),
 }
 
 /// What is wrong with the way that a connection has come.
@@ -140,7 +144,29 @@ impl CloseReason {
             Self::ServerShutdown => "Server Shutdown",
             Self::DuplicateLeafnode => "Duplicate Remote LeafNode Connection",
             Self::RouteRemoved => "Route Removed",
+            Self::Mqtt(Reason::SessionTakenOver) => "Duplicate Client ID",
+            Self::Mqtt(Reason::NotAuthorized) => "Authentication Failure",
+            Self::Mqtt(Reason::PacketTooLarge) => "Maximum Message Payload Exceeded",
+            Self::Mqtt(Reason::ServerUnavailable | Reason::QuotaExceeded) => "Session Store Unavailable",
+            Self::Mqtt(_) => "Protocol Violation",
         }
+    }
+
+    /// What a client of MQTT is told; `None` for nothing.
+    pub(crate) fn mqtt_reason(self) -> Option<Reason> {
+        Some(match self {
+            Self::Mqtt(reason) => reason,
+            Self::ClientClosed => return None,
+            Self::Lapsed(Lapse::User | Lapse::Account) => Reason::MaximumConnectTime,
+            Self::AuthorizationViolation | Self::Proxy(_) | Self::Lapsed(_) | Self::UserGone => Reason::NotAuthorized,
+            Self::StaleConnection => Reason::KeepAliveTimeout,
+            Self::MaximumConnections | Self::MaximumAccountConnections | Self::MaximumSubscriptions => {
+                Reason::QuotaExceeded
+            }
+            Self::Kicked => Reason::AdministrativeAction,
+            Self::ServerShutdown => Reason::ServerShuttingDown,
+            _ => Reason::UnspecifiedError,
+        })
     }
 
     /// Whether queued output is still worth sending before the socket is closed.

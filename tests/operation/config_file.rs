@@ -215,13 +215,13 @@ fn nothing_starts_unprotected() {
     }
 }
 
-/// Blocks of features that are not there are named, and the server runs.
+/// Keys without effect are named, and the server runs.
 #[test]
-fn features_to_come_are_named() {
-    skip_on_peer("features_to_come_are_named");
-    let config = Config::new("mqtt { port: 1883, consumer_replicas: 3 }\n");
+fn keys_without_effect_are_named() {
+    skip_on_peer("keys_without_effect_are_named");
+    let config = Config::new("mqtt { ack_wait: 5s, consumer_replicas: 3 }\n");
     let server = config.server().start();
-    server.await_stderr(":1:1: MQTT is not available in this version");
+    server.await_stderr("ack_wait");
     server.await_stderr("consumer_replicas is ignored");
     server.client().fence();
 }

@@ -16,6 +16,47 @@ pub(crate) struct AccountLoad {
     pub(crate) dropped_republishes: AtomicU64,
     /// By the backlogs of its streams, and in handovers.
     pub(crate) dropped_messages: AtomicU64,
+    pub(crate) mqtt: MqttLoad,
+}
+
+/// All but the last are sums of [`GaugeShare`]s.
+#[derive(Debug, Default)]
+pub(crate) struct MqttLoad {
+    pub(crate) clients: AtomicU64,
+    /// Shards whose clients wait for the stream `$MQTT`, or go without since it cannot be created.
+    pub(crate) unserved_shards: AtomicU64,
+    /// Of that stream, if this server leads it.
+    pub(crate) sessions: AtomicU64,
+    pub(crate) queued_messages: AtomicU64,
+    /// For each session whose queue was full.
+    pub(crate) missed_messages: AtomicU64,
+}
+
+/// What one owner adds to a gauge of an account, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct GaugeShare {
+    load: Arc<AccountLoad>,
+    gauge: fn(&AccountLoad) -> &AtomicU64,
+    value: usize,
+}
+
+impl GaugeShare {
+    pub(crate) fn new(load: &Arc<AccountLoad>, gauge: fn(&AccountLoad) -> &AtomicU64) -> Self {
+        Self { load: Arc::clone(load), gauge, value: 0 }
+    }
+
+    pub(crate) fn set(&mut self, value: usize) {
+        if value != self.value {
+            (self.gauge)(&self.load).fetch_add((value as u64).wrapping_sub(self.value as u64), Relaxed);
+            self.value = value;
+        }
+    }
+}
+
+impl Drop for GaugeShare {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 impl AccountLoad {

@@ -82,8 +82,7 @@ impl Callout {
     fn client_info(&self) -> Value {
         let (kind, transport) = match self.kind {
             ConnectionType::Leafnode | ConnectionType::LeafnodeWs => ("Leafnode", ""),
-            ConnectionType::Websocket => ("Client", "websocket"),
-            _ => ("Client", "nats"),
+            kind => ("Client", kind.protocol()),
         };
         let Self { connect, identity, .. } = self;
         json!({

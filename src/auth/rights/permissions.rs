@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::rules::{Looks, Rules};
 use crate::base::subject::{has_wildcard, is_same};
 use crate::config::access::permissions as config;
+use crate::wire::mqtt::link::PUBLISH_PREFIX;
 
 /// The rules of one user.
 #[derive(Debug)]
@@ -100,7 +101,9 @@ impl Permissions {
     /// Whether the rules allow to publish to `subject`. Replies that are allowed for a while are not among them.
     fn may_publish(&self, subject: &[u8], looks: &mut Looks) -> bool {
         let Directed { allow, deny } = &self.publish;
-        allow.as_ref().is_none_or(|allow| allow.name(subject, looks)) && !deny.name(subject, looks)
+        // What is published to the sessions of MQTT is published on its own subject too.
+        let mut names = std::iter::once(subject).chain(subject.strip_prefix(PUBLISH_PREFIX.as_bytes()));
+        names.all(|name| allow.as_ref().is_none_or(|allow| allow.name(name, looks)) && !deny.name(name, looks))
     }
 
     /// The same for a subject with two names: one has to be allowed, and neither may be denied.

@@ -52,6 +52,7 @@ fn blocks(options: &Options) -> Vec<(String, Role, TlsOptions)> {
     add("tls", Role::Listener, options.tls.as_ref());
     let websocket = options.websocket.as_ref().filter(|websocket| websocket.is_on());
     add("websocket.tls", Role::Listener, websocket.and_then(|websocket| websocket.tls.as_ref()));
+    add("mqtt.tls", Role::Listener, options.mqtt_tls());
     let cluster = options.routing().map(|cluster| ("cluster.tls", &cluster.link));
     for (name, link) in cluster.into_iter().chain(options.gateway.iter().map(|it| ("gateway.tls", &it.link))) {
         add(name, if link.port.is_some() { Role::Peer } else { Role::Remote }, link.tls.as_ref());

@@ -32,8 +32,6 @@ pub struct Access {
     pub(crate) trusted_proxies: Vec<String>,
     /// The user that connections without credentials become.
     pub(crate) no_auth_user: Option<String>,
-    /// The `mqtt` block has `verify_and_map`.
-    pub(crate) mqtt_maps_certificates: bool,
     /// Accounts beside the default one.
     pub(crate) accounts: Vec<Account>,
     /// Name of the system account, if it is given.

@@ -64,6 +64,17 @@ pub(crate) enum ConnectionType {
     InProcess,
 }
 
+impl ConnectionType {
+    /// What monitoring and events call a client of this kind.
+    pub(crate) fn protocol(self) -> &'static str {
+        match self {
+            Self::Websocket => "websocket",
+            Self::Mqtt | Self::MqttWs => "mqtt",
+            _ => "nats",
+        }
+    }
+}
+
 /// Delegation of logins to a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AuthCallout {

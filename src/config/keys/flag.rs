@@ -62,8 +62,12 @@ pub(crate) fn sections() -> Vec<(&'static str, Vec<Flag>)> {
     let mut take = |name: &str| Vec::from_iter(jetstream.extract_if(.., |flag| flag.names.iter().any(|it| it == name)));
     let (mut routes, switch) = (take("--cluster"), take("--streaming"));
     routes.extend(flags(cluster::KEYS, "", cluster::set_by_flag));
+    let mut addresses = of_server(server::addresses::KEYS);
+    addresses.extend(flags(crate::config::listeners::mqtt::KEYS, "", |options, set| {
+        set(options.mqtt.get_or_insert_default())
+    }));
     vec![
-        ("Addresses", of_server(server::addresses::KEYS)),
+        ("Addresses", addresses),
         ("JetStream", jetstream),
         ("Cluster", routes),
         (LOGGING, of_server(server::logging::KEYS)),
@@ -93,7 +97,6 @@ fn flag<T>(key: &'static Key<T>, prefix: &str, within: Scope<T>) -> Option<Flag>
     let set: Result<Setter, String> = match row.status {
         Status::Works => Ok(Box::new(move |options, text| within(options, &mut |target| key.set_text(target, text)))),
         Status::NoEffect(reason) => Err(reason.to_owned()),
-        Status::Unavailable(feature) => Err(format!("{feature} is not available in this version")),
     };
     let default = row.default.trim_matches('"');
     let has_default = set.is_ok() && !row.is_example && !default.is_empty();

@@ -89,8 +89,6 @@ pub(crate) enum Status {
     Works,
     /// It is checked and changes nothing. The reason is empty where help and name of the key say enough.
     NoEffect(&'static str),
-    /// It belongs to this feature, which is not there yet.
-    Unavailable(&'static str),
 }
 
 impl<T> Key<T> {
@@ -292,12 +290,6 @@ impl<T> Key<T> {
         self
     }
 
-    /// Marks a key of a feature that is not there yet.
-    pub(crate) const fn of(mut self, feature: &'static str) -> Self {
-        self.description.status = Status::Unavailable(feature);
-        self
-    }
-
     /// Makes the setting a flag, called as the key and by these short names. `value` stands for its value in help.
     pub(crate) const fn flag(mut self, short: &'static [&'static str], value: &'static str) -> Self {
         self.spelling = Some(FlagNames { names: short, has_name_of_key: true, value });
@@ -453,9 +445,8 @@ pub(crate) struct KeyReader {
     pub(crate) warnings: Vec<Diagnostic>,
     /// What may be a mistake, and why there are errors.
     pub(crate) doubts: Vec<Diagnostic>,
-    /// Keys without effect: one line for each feature.
+    /// Keys without effect.
     pub(crate) notices: Vec<Diagnostic>,
-    features: Vec<&'static str>,
 }
 
 impl KeyReader {
@@ -534,19 +525,9 @@ impl KeyReader {
     }
 
     fn note(&mut self, status: Status, item: &Item<'_>) {
-        let what = match status {
-            _ if is_off(&item.node.value) => return,
-            Status::Works => return,
-            Status::NoEffect(_) => format!("\"{}\" has no effect in this version", item.key),
-            Status::Unavailable(feature) => {
-                if self.features.contains(&feature) {
-                    return;
-                }
-                self.features.push(feature);
-                format!("{feature} is not available in this version; \"{}\" has no effect", item.key)
-            }
-        };
-        self.notice(item.at, what);
+        if matches!(status, Status::NoEffect(_)) && !is_off(&item.node.value) {
+            self.notice(item.at, format!("\"{}\" has no effect in this version", item.key));
+        }
     }
 }
 

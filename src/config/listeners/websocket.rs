@@ -61,13 +61,6 @@ impl WebsocketOptions {
         self.host.as_deref().unwrap_or("0.0.0.0")
     }
 
-    /// True if clients of this listener are asked for other credentials than all clients.
-    #[must_use]
-    pub(crate) fn has_own_credentials(&self) -> bool {
-        let ListenerAuthorization { user, token, .. } = &self.authorization;
-        user.is_some() || token.is_some() || self.no_auth_user.is_some()
-    }
-
     /// The rules that these options break, themselves or together with `access`.
     pub fn check(&self, access: &Access) -> Vec<String> {
         let mut errors = Vec::new();
@@ -83,20 +76,7 @@ impl WebsocketOptions {
         if self.headers.iter().any(|(name, value)| name.contains([':', ' ']) || broken(name) || broken(value)) {
             errors.push("websocket: a name or value of 'headers' cannot be used".to_owned());
         }
-        let ListenerAuthorization { user, pass, token, .. } = &self.authorization;
-        if pass.is_some() && user.is_none() {
-            errors.push(
-                "websocket: a password without a user name would let everybody in; give the user name too".into(),
-            );
-        }
-        if user.as_deref() == Some("") || token.as_ref().is_some_and(|token| token.expose().is_empty()) {
-            errors.push("websocket: an empty user name or token would let everybody in".to_owned());
-        }
-        for (is_there, what) in [(user.is_some(), "username"), (token.is_some(), "token")] {
-            if is_there && access.has_users() {
-                errors.push(format!("websocket authentication {what} not compatible with presence of users/nkeys"));
-            }
-        }
+        errors.extend(self.authorization.check("websocket", access));
         if let Some(name) = self.jwt_cookie.as_ref().filter(|_| !access.operators.are_asked()) {
             errors.push(format!(
                 "trusted operators or trusted keys configuration is required for JWT authentication via cookie \"{}\"",
@@ -119,6 +99,26 @@ pub(crate) struct ListenerAuthorization {
     pub(crate) token: Option<Secret>,
     /// Login timeout.
     pub(crate) timeout: Option<Duration>,
+}
+
+impl ListenerAuthorization {
+    /// The rules that those of the block of this `name` break.
+    pub(super) fn check(&self, name: &str, access: &Access) -> Vec<String> {
+        let (Self { user, pass, token, .. }, mut errors) = (self, Vec::new());
+        if pass.is_some() && user.is_none() {
+            errors
+                .push(format!("{name}: a password without a user name would let everybody in; give the user name too"));
+        }
+        if user.as_deref() == Some("") || token.as_ref().is_some_and(|token| token.expose().is_empty()) {
+            errors.push(format!("{name}: an empty user name or token would let everybody in"));
+        }
+        for (is_there, what) in [(user.is_some(), "username"), (token.is_some(), "token")] {
+            if is_there && access.has_users() {
+                errors.push(format!("{name} authentication {what} not compatible with presence of users/nkeys"));
+            }
+        }
+        errors
+    }
 }
 
 pub(crate) const KEYS: &[Key<WebsocketOptions>] = &[

@@ -69,7 +69,11 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         || rows(tls::KEYS),
     )
     .compared(Comparison {
-        differ: |old, new| old.tls != new.tls || reload::websocket_tls(old) != reload::websocket_tls(new),
+        differ: |old, new| {
+            old.tls != new.tls
+                || reload::websocket_tls(old) != reload::websocket_tls(new)
+                || old.mqtt_tls() != new.mqtt_tls()
+        },
         show: |_| String::new(),
     })
     .live()

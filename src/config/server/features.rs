@@ -1,7 +1,7 @@
 //! Streams, and connections to other servers.
 
-use crate::config::keys::{Key, compare, flag, read, rows};
-use crate::config::listeners::mqtt;
+use crate::config::keys::{Comparison, Key, compare, flag, read, rows};
+use crate::config::listeners::mqtt::{self, MqttOptions};
 use crate::config::{Options, cluster, gateway, jetstream, leafnodes, streaming};
 
 pub(crate) const KEYS: &[Key<Options>] = &[
@@ -70,10 +70,14 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::block(
         &["mqtt"],
         "A listener for MQTT",
-        |options, _, map, reader| {
-            options.access.mqtt_maps_certificates = reader.block(map, mqtt::KEYS).maps_certificates
-        },
+        |options, _, map, reader| reader.keys(map, mqtt::KEYS, options.mqtt.get_or_insert_default()),
         || rows(mqtt::KEYS),
     )
-    .of("MQTT"),
+    .compared(Comparison {
+        differ: |old, new| {
+            old.mqtt.as_ref().map(MqttOptions::fixed_part) != new.mqtt.as_ref().map(MqttOptions::fixed_part)
+        },
+        show: |options| format!("{:?}", options.mqtt.as_ref().map(MqttOptions::fixed_part)),
+    })
+    .field("MQTT"),
 ];

@@ -101,7 +101,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["connect_error_reports"],
         "3600",
         "Log every n-th failed attempt to connect to a server for the first time",
-        connect_error_reports,
+        error_reports.connect,
         u32_value
     )
     .live(),
@@ -109,7 +109,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["reconnect_error_reports"],
         "1",
         "Log every n-th failed attempt to connect to a server again",
-        reconnect_error_reports,
+        error_reports.reconnect,
         u32_value
     )
     .live(),

@@ -6,15 +6,15 @@ use crate::config::{Options, streaming};
 
 /// Sets a field from an integer; as a flag it may not be negative.
 macro_rules! number {
-    ($names:expr, $default:expr, $help:expr, $field:ident, $read:expr) => {
-        number!(integer, $names, $default, $help, $field, $read)
-    };
-    ($kind:ident, $names:expr, $default:expr, $help:expr, $field:ident, $read:expr) => {
+    ($kind:ident, $names:expr, $default:expr, $help:expr, $($field:ident).+, $read:expr) => {
         Key::<Options>::$kind($names, $default, $help, |options, number| {
-            options.$field = $read(number)?;
+            options.$($field).+ = $read(number)?;
             Ok(())
         })
-        .compared(compare!($field))
+        .compared(compare!($($field).+))
+    };
+    ($names:expr, $default:expr, $help:expr, $($field:ident).+, $read:expr) => {
+        number!(integer, $names, $default, $help, $($field).+, $read)
     };
 }
 

@@ -72,6 +72,7 @@ impl Options {
             (self.jetstream.is_some(), "JetStream"),
             (self.has_links(), "routes, gateways or leafnodes"),
             (self.websocket.as_ref().is_some_and(|websocket| websocket.is_on()), "a listener for WebSocket"),
+            (self.mqtt_listener().is_some(), "a listener for MQTT"),
             (outer.credentials.is_some() && outer.nkey_seed_file.is_some(), "both credentials and nkey_seed_file"),
             (outer.cert_file.is_some() != outer.key_file.is_some(), "only one of client_cert and client_key"),
         ];

@@ -175,6 +175,7 @@ pub(crate) struct Sockets {
     events: Vec<Event>,
     /// The threads for the handshakes that begin from now on.
     pub(crate) handshakes: Option<Handshakes>,
+    pub(crate) mqtt_handshakes: Option<Handshakes>,
     scratch: Scratch,
     /// Connections that have left output for the next turn although their sockets have room.
     yielded: Vec<ConnSlot>,
@@ -219,6 +220,7 @@ impl Sockets {
             poller,
             events: Vec::new(),
             handshakes,
+            mqtt_handshakes: None,
             scratch: Scratch::default(),
             yielded: Vec::new(),
             listeners: Vec::new(),
@@ -294,9 +296,10 @@ impl Sockets {
     /// Hands the socket of a connection that has been greeted, or is to be greeted later, over for its handshake.
     pub(crate) fn hand_over(&mut self, slot: ConnSlot) -> io::Result<()> {
         let generation = self.next_generation();
-        let (Some(handshakes), Some(socket)) = (&self.handshakes, self.slots.get_mut(slot)) else {
-            return Err(io::ErrorKind::NotConnected.into());
-        };
+        let socket = self.slots.get_mut(slot).ok_or(io::ErrorKind::NotConnected)?;
+        let is_mqtt = matches!(socket, Some(Socket { link: Carrier::Greeting(_, Opening { is_mqtt: true, .. }), .. }));
+        let handshakes = if is_mqtt { &self.mqtt_handshakes } else { &self.handshakes };
+        let handshakes = handshakes.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         // The new generation makes what the poller has told of the old watch nobody's.
         if let Some(watched) = socket
             && let Some(stream) = watched.link.stream()

@@ -108,6 +108,7 @@ impl Home {
             self.forwarding.resubscribe(context, &self.streams, account, of, Some(&config), None);
             self.streams.remove_name(account, &config.name);
         }
+        self.mqtt.close(context, self.streams.copies_tag(of), of);
         self.consumers.held.abandon(context, of);
         self.consumers.revoke_pulls(context, &self.streams.assignments, of);
         self.sourcing().abandon(context, of);

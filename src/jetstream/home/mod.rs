@@ -31,6 +31,7 @@
 //! | [`Forwarding`] | messages that come while their stream is between two leaders |
 //! | [`Scans`] | requests that wait for their share of work |
 //! | [`Pacing`] | batch gets and pull requests that wait until their clients have read more |
+//! | [`SessionStores`] | the sessions of MQTT, of the streams that keep some |
 //! | [`Backups`], [`Restores`] | snapshots on their way to and from clients |
 //!
 //! A job that needs the same few parts throughout borrows them, and can reach no others:
@@ -56,6 +57,7 @@ mod forwarding;
 mod inheritance;
 mod leadership;
 mod messages;
+mod mqtt;
 mod multi_last;
 mod notes;
 mod operations;
@@ -98,6 +100,7 @@ use self::forwarding::Forwarding;
 pub(super) use self::forwarding::{HandoverFrame, Kept, Released};
 use self::inheritance::Preparation;
 use self::messages::Get;
+use self::mqtt::SessionStores;
 use self::notes::Notes;
 pub(super) use self::operations::StoreView;
 use self::pacing::Pacing;
@@ -407,6 +410,7 @@ pub(crate) struct Home {
     get_pressure: Backpressure,
     backups: Backups,
     restores: Restores,
+    mqtt: SessionStores,
     preparations: HashMap<StreamId, Preparation, RandomState>,
     /// Streams that had not come in completely when the server ended.
     unfinished: Vec<StreamId>,
@@ -444,8 +448,11 @@ impl Home {
         self.streams.find(account, name.as_bytes()).or_else(|| self.restores.find(account, name))
     }
 
-    /// Takes what has come to a subscription with [`COPIES`] in its tag: for a backup, a restore or a sourcer.
+    /// Takes what has come to a subscription with [`COPIES`] in its tag: for a backup, a restore, a sourcer or the sessions of MQTT.
     pub(super) fn copied(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
+        if self.mqtt.has(of) && mail.subject.starts_with(crate::wire::mqtt::link::PREFIX.as_bytes()) {
+            return self.mqtt.hear(context, of, mail.payload);
+        }
         let is_for_backup = mail.subject.starts_with(ACKS);
         if !is_for_backup && !self.restores.has(of) {
             return self.hear_origin(context, of, mail);
@@ -518,19 +525,28 @@ impl Home {
         self.resume_getters(context);
         self.pacing.turn(context, &self.streams, &mut self.consumers, &mut self.agenda.tasks);
         self.decide_backlogs(context);
+        let of_sessions = self.serve_sessions(context);
         self.yield_finished(context);
         self.publishing.turn(context, &self.streams, &mut self.agenda.answers);
         self.backlogs.resume_senders(context, &self.streams);
         self.throttles.review(context, &self.streams, &mut self.agenda.timers);
         self.agenda.answers.turn(context);
         self.streams.charge(context);
-        self.agenda.timers.first().map(|(due, _)| *due).into_iter().chain(self.barriers.deadline()).min()
+        self.agenda
+            .timers
+            .first()
+            .map(|(due, _)| *due)
+            .into_iter()
+            .chain(self.barriers.deadline())
+            .chain(of_sessions)
+            .min()
     }
 
     /// Adds what waits here.
     pub(super) fn add_memory(&self, figures: &mut Figures) {
         figures[Use::Unflushed] += self.backlogs.bytes(&self.streams);
         figures[Use::Batches] += self.pacing.bytes();
+        figures[Use::Streams] += self.mqtt.bytes();
         figures[Use::Unflushed] += self.consumers.held.bytes() + self.forwarding.bytes();
         figures[Use::Batches] += self.publishing.batch_bytes(&self.streams);
     }
@@ -545,6 +561,7 @@ impl Home {
         let has_changed = self.consumers.goes_on()
             || self.streams.has_uncharged()
             || self.scans.goes_on()
+            || self.mqtt.goes_on(has_found)
             || self.backlogs.budget.goes_on()
             || !self.agenda.marked.is_empty();
         let is_committed = || self.agenda.answers.are_due(store) || self.consumers.held.are_due(store);

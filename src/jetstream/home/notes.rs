@@ -1,4 +1,5 @@
-//! What the store remembers of streams beside their messages: when schedules are due, and how far sources are copied.
+//! What the store remembers of streams beside their messages: when schedules are due, how far sources are copied, and the
+//! sessions of MQTT.
 //!
 //! Each kind has one set of the store for all streams in files. A key is the stream's number, eight bytes with the most
 //! significant first, and a name. One more key tells which kind the set is of.
@@ -9,7 +10,7 @@
 use smallvec::SmallVec;
 
 use super::Context;
-use crate::storage::log::StreamId;
+use crate::storage::log::{Pending, StreamId, Urgency};
 use crate::storage::store::{Store, Values};
 
 type Prefix = [u8; 8];
@@ -76,6 +77,26 @@ impl Notes {
         self.place(store, of).into_iter().flat_map(move |(set, prefix)| store.values_under(set, prefix))
     }
 
+    /// Those of them whose names come after `name`.
+    pub(super) fn after<'a>(
+        &self,
+        store: &'a Store,
+        of: StreamId,
+        name: &'a [u8],
+    ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        self.place(store, of).into_iter().flat_map(move |(set, prefix)| store.values_after(set, prefix, name))
+    }
+
+    /// Those whose names begin with `start`, which is left out.
+    pub(super) fn under<'a>(
+        &self,
+        store: &'a Store,
+        of: StreamId,
+        start: &'a [u8],
+    ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        self.after(store, of, start).map_while(move |(name, value)| Some((name.strip_prefix(start)?, value)))
+    }
+
     /// Changes of notes as part of a stream's next entry; `None` for a stream in memory, which has no notes.
     pub(super) fn for_entry<'a>(
         &mut self,
@@ -95,6 +116,26 @@ impl Notes {
     pub(super) fn write(&mut self, context: &mut Context<'_>, of: StreamId, name: &[u8], value: Option<&[u8]>) {
         if let Some((set, prefix)) = self.place_for(context, of) {
             context.write_note(set, &key_of(prefix, name), value);
+        }
+    }
+
+    /// The same for somebody who waits. Returns what commits it.
+    pub(super) fn commit(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        name: &[u8],
+        value: Option<&[u8]>,
+    ) -> Pending {
+        let place = self.place_for(context, of);
+        place
+            .map_or(Pending::NONE, |(set, prefix)| context.change_note(set, &key_of(prefix, name), value, Urgency::Now))
+    }
+
+    /// Removes the notes of a stream whose names begin so.
+    pub(super) fn delete_under(&self, context: &mut Context<'_>, of: StreamId, start: &[u8]) {
+        if let Some((set, prefix)) = self.place(&context.store, of) {
+            context.delete_notes(set, &key_of(prefix, start));
         }
     }
 

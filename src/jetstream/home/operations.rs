@@ -100,10 +100,14 @@ impl Context<'_> {
 
     /// Sets or removes a note. Nobody waits for that.
     pub(super) fn write_note(&mut self, set: StreamId, key: &[u8], value: Option<&[u8]>) {
+        self.change_note(set, key, value, Urgency::RideAlong);
+    }
+
+    pub(super) fn change_note(&mut self, set: StreamId, key: &[u8], value: Option<&[u8]>, urgency: Urgency) -> Pending {
         match value {
-            Some(value) => self.store.0.put(self.now, set, key, value, Urgency::RideAlong).expect(EXISTS),
-            None => self.store.0.unset(self.now, set, key, Urgency::RideAlong).expect(EXISTS),
-        };
+            Some(value) => self.store.0.put(self.now, set, key, value, urgency).expect(EXISTS),
+            None => self.store.0.unset(self.now, set, key, urgency).expect(EXISTS),
+        }
     }
 
     /// Removes the notes whose keys begin so. Nobody waits for that.

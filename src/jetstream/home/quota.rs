@@ -99,6 +99,14 @@ impl Charge {
         }
     }
 
+    /// Moves to the tier of a configuration, if that is another one. It has to be [set](Self::set) anew then.
+    pub(super) fn rescale(&mut self, server: &Server, config: &StreamConfig) {
+        if self.replicas != config.replicas() {
+            self.set(server, 0);
+            self.replicas = config.replicas();
+        }
+    }
+
     pub(super) fn set_memory(&mut self, server: &Server, bytes: usize) {
         self.memory.set(bytes, || server.accounts.load(self.account?));
     }
@@ -189,8 +197,7 @@ impl Home {
     /// A stream that is served has another number of replicas, and so counts in another tier.
     pub(super) fn rescale(&mut self, context: &mut Context<'_>, of: StreamId) {
         let entry = &mut self.streams[of];
-        entry.charge.set(context.server, 0);
-        entry.charge.replicas = entry.config.replicas();
+        entry.charge.rescale(context.server, &entry.config);
         self.consumer_handler().rescale_consumers(context, of);
     }
 }

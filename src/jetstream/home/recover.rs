@@ -70,6 +70,7 @@ impl Home {
             get_pressure: Default::default(),
             backups: Default::default(),
             restores: Default::default(),
+            mqtt: super::SessionStores::open(store),
             preparations: Default::default(),
         }
     }
@@ -157,6 +158,7 @@ impl Home {
         let StreamEntry { account: Some(account), ref config, is_replica, .. } = self.streams[of] else { return };
         let config = config.clone();
         self.forwarding.resubscribe(context, &self.streams, account, of, Some(&config), None);
+        self.mqtt.close(context, self.streams.copies_tag(of), of);
         self.sourcing().suspend(context, of);
         self.streams.remove_name(account, &config.name);
         for key in self.streams.consumers_of(of) {
@@ -191,6 +193,7 @@ impl Home {
             self.sourcing().configure(context, of, occasion);
         }
         self.streams.note_growth(of);
+        self.open_session_store(context, of);
         self.streams.warn_of_deferred_interest(context, of);
         self.streams.begin_ttl_scan(context, &mut self.agenda.timers, of);
         self.consumer_handler().open_remaining_consumers(context, of);

@@ -109,7 +109,9 @@ impl Home {
         // A stream in memory has had no notes.
         let unnoted = entry.intake.sourcers.all_positions().filter(|_| entry.config.storage == StorageType::Memory);
         let positions = positions.chain(unnoted.map(|(key, position)| self.positions.for_replica(key, position)));
-        let conversion = Some(schedules.chain(positions).chain(entry.restoration_note()).collect());
+        let sessions =
+            self.mqtt.notes.of_stream(&context.store, of).map(|(name, value)| self.mqtt.notes.for_replica(name, value));
+        let conversion = Some(schedules.chain(positions).chain(sessions).chain(entry.restoration_note()).collect());
         self.streams.assignments.get_mut(of).expect("it has an assignment").conversion = conversion;
         self.close(context, of);
         context.report(HomeReport::Leads { number: self.streams.assignments[of].number, is_leading: false });
@@ -128,7 +130,9 @@ impl Home {
     }
 
     fn drop_unreplicated_notes(&self, context: &mut Context<'_>, of: StreamId) {
-        [&self.schedule_notes, self.positions.notes()].iter().for_each(|notes| notes.drop_unreplicated(context, of));
+        [&self.schedule_notes, self.positions.notes(), &self.mqtt.notes]
+            .iter()
+            .for_each(|notes| notes.drop_unreplicated(context, of));
     }
 
     /// Deletes a replica that has given all it has to its group, and sets any other copy aside. A crash may have set the

@@ -345,6 +345,7 @@ impl Home {
         let pending = self.agenda.answers.announce_stream(context, of, pending, account, name, StreamEvent::Created);
         self.streams.insert(of, entry);
         self.streams.note_growth(of);
+        self.open_session_store(context, of);
         self.sourcing().configure(context, of, Occasion::Configured(pending));
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
         let options = InfoOptions { did_create: true, after: pending, ..InfoOptions::default() };
@@ -469,6 +470,8 @@ impl Home {
         // After the stream, so that no crash leaves it without them.
         self.schedule_notes.retain(context, of, |_| false);
         self.positions.notes().retain(context, of, |_| false);
+        self.mqtt.close(context, self.streams.copies_tag(of), of);
+        self.mqtt.notes.retain(context, of, |_| false);
         if let Some(account) = entry.account {
             self.forwarding.resubscribe(context, &self.streams, account, of, Some(&entry.config), None);
             let name = &entry.config.name;

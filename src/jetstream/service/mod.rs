@@ -195,6 +195,7 @@ impl JetStream {
         self.server.name.clone_from(&config.info.server_name);
         self.server.max_payload = config.max_payload;
         self.server.has_scoped_acks = config.has_scoped_acks;
+        self.server.system_account = config.access.system_account();
         self.server.budget = config.budget.clone();
         self.raise_limits(env.logs, config);
         env.logs.iter_mut().for_each(|log| log.groups.announce_handovers());

@@ -220,7 +220,7 @@ pub(super) fn connections(Shared { sampler, .. }: &Shared) -> Text {
 fn connection(conn: &ConnSnapshot, now: Moment) -> impl Serialize {
     (
         conn.cid,
-        conn.kind.name(),
+        if conn.mqtt_client().is_some() { "MQTT" } else { conn.kind.name() },
         clipped(&conn.name),
         conn.peer,
         if conn.kind.has_account() { &*conn.account } else { "" },

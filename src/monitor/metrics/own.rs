@@ -56,6 +56,12 @@ const LOG_GAUGES: &[Column<LogReport>] = &[
     ("leat_damaged_messages", "Messages of replicas that are unreadable and wait for repair.", |it| it.repairs.damaged),
 ];
 
+const MQTT_GAUGES: &[Column<AccountLoad>] = &[
+    ("leat_account_mqtt_clients", "Clients of MQTT that have logged in.", |it| it.mqtt.clients.load(Relaxed)),
+    ("leat_account_mqtt_sessions", "Persistent sessions, on their leader.", |it| it.mqtt.sessions.load(Relaxed)),
+    ("leat_account_mqtt_queued_messages", "All their queues together.", |it| it.mqtt.queued_messages.load(Relaxed)),
+];
+
 const STREAM_GAUGES: &[Column<StreamRow>] = &[
     ("leat_stream_messages", "Messages in the replica here.", |it| it.summary.messages),
     ("leat_stream_bytes", "Size of the messages in the replica here.", |it| it.summary.bytes),
@@ -159,6 +165,9 @@ fn accounts(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
         "Publishes and requests that could not wait for their stream.",
         dropped,
     )?;
+    let missed = largest(|it| it.mqtt.missed_messages.load(Relaxed));
+    out.counters("leat_account_mqtt_missed_messages", "Messages for sessions whose queues were full.", missed)?;
+    MQTT_GAUGES.iter().try_for_each(|(name, help, value)| out.gauges(name, help, largest(*value)))?;
     let waits = largest(|it| it.rate_wait_ns.load(Relaxed)).map(|(labels, ns)| (labels, ns as f64 / 1e9));
     out.counters("leat_account_rate_wait_seconds", "Time that clients have waited for a rate limit.", waits)?;
     let memory = largest(|it| it.memory_bytes() as u64);

@@ -74,6 +74,8 @@ pub(super) struct Connection<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     issuer_key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    mqtt_client: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     proxy: Option<&'a Proxy>,
     #[serde(skip_serializing_if = "Option::is_none")]
     name_tag: Option<&'a str>,
@@ -155,8 +157,7 @@ fn selected(conn: &ConnSnapshot, params: &ConnzParams) -> bool {
     params.cid.is_none_or(|cid| conn.cid == cid)
         && by_user()
         && params.filter_subject.as_ref().is_none_or(by_subject)
-        // No connection is an MQTT client.
-        && params.mqtt_client.is_none()
+        && params.mqtt_client.as_deref().is_none_or(|id| conn.mqtt_client() == Some(id))
 }
 
 /// The reference's directions: busiest, latest or longest idle first, but shortest uptime first. Equals by id.
@@ -216,6 +217,7 @@ pub(super) fn describe(conn: &ConnSnapshot, subs: Subs, auth: bool, now: Moment)
         lists: Lists::new(&conn.subscriptions, conn.cid, subs),
         jwt: token_user.and_then(|user| user.shown_jwt()),
         issuer_key: token_user.map(|user| user.issuer.as_str()),
+        mqtt_client: conn.mqtt_client(),
         proxy: conn.proxy.as_deref(),
         tags: token_user.map_or(&[], |user| &user.tags),
         name_tag: Some(&*conn.name_tag).filter(|_| auth && (!is_global || conn.stop.is_none())),

@@ -67,7 +67,7 @@ pub(crate) struct Varz<'a> {
     cluster: Cluster<'a>,
     gateway: Gateway<'a>,
     leaf: Leaf<'a>,
-    mqtt: Empty,
+    mqtt: Mqtt<'a>,
     websocket: WebSocket<'a>,
     jetstream: Overview,
     tls_timeout: f64,
@@ -123,9 +123,30 @@ pub(crate) struct Varz<'a> {
     leat: Leat<'a>,
 }
 
-/// An object without members.
-#[derive(Serialize)]
-struct Empty {}
+/// The listener for MQTT; an object without members if there is none.
+#[derive(Default, Serialize)]
+struct Mqtt<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    no_auth_user: Option<&'a str>,
+    #[serde(skip_serializing_if = "is_default")]
+    tls_map: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    max_ack_pending: u16,
+}
+
+fn mqtt(facts: &Facts) -> Mqtt<'_> {
+    facts.options.mqtt_listener().map_or_else(Mqtt::default, |options| Mqtt {
+        host: Some(options.host()),
+        port: facts.mqtt_port,
+        no_auth_user: options.no_auth_user.as_deref(),
+        tls_map: options.tls.as_ref().is_some_and(|tls| tls.verify_and_map),
+        max_ack_pending: options.settings.max_ack_pending(),
+    })
+}
 
 /// The WebSocket listener; an object without members if there is none.
 #[derive(Default, Serialize)]
@@ -329,7 +350,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         cluster: cluster(facts),
         gateway: gateway(facts),
         leaf: leaf(facts),
-        mqtt: Empty {},
+        mqtt: mqtt(facts),
         websocket: websocket(facts),
         jetstream: Overview::new(facts, shards),
         tls_timeout: tls_timeout(tls),

@@ -30,6 +30,7 @@ impl PeerCache {
         let mut blocks = [&options.tls, &options.leafnodes.link.tls]
             .into_iter()
             .chain(options.websocket.iter().map(|websocket| &websocket.tls))
+            .chain(options.mqtt.iter().map(|mqtt| &mqtt.tls))
             .chain(options.leafnodes.remotes.iter().map(|remote| &remote.tls));
         if !options.ocsp_cache.is_on || !blocks.any(|tls| verifies_peers(tls.as_ref())) {
             return None;

@@ -189,7 +189,8 @@ fn start(
         started: server.started,
         more_addresses: addresses.iter().skip(1).cloned().collect(),
         monitoring_port: monitoring.as_ref().map_or(0, |monitoring| monitoring.listens_on[0].port()),
-        websocket_port: server.websocket_addresses.first().map(SocketAddr::port),
+        websocket_port: server.side_ports.websocket.first().map(SocketAddr::port),
+        mqtt_port: server.side_ports.mqtt.first().map(SocketAddr::port),
         ocsp_cache: server.ocsp.cache(),
     });
     let reporter = Arc::new(Reporter::new(source.clone()));
@@ -216,16 +217,21 @@ fn start(
         let wrote = host::write_pid_file(path);
         wrote.map_err(|error| format!("could not write pid file {}: {error}", path.display()))?;
     }
-    let websocket_addresses = &server.websocket_addresses;
+    let websocket_addresses = &server.side_ports.websocket;
     let websocket = options.websocket.as_ref().zip(websocket_addresses.first()).map(|(websocket, address)| {
         let scheme = if websocket.tls.is_some() { "wss" } else { "ws" };
         let shown = host_and_port(websocket.host(), address.port());
         tracing::info!("Listening for websocket clients on {scheme}://{shown}");
         (scheme, websocket_addresses.to_vec())
     });
+    let mqtt = options.mqtt_listener().zip(server.side_ports.mqtt.first()).map(|(mqtt, address)| {
+        let scheme = if mqtt.tls.is_some() { "tls" } else { "mqtt" };
+        tracing::info!("Listening for MQTT clients on {scheme}://{}", host_and_port(mqtt.host(), address.port()));
+        (scheme, server.side_ports.mqtt.clone())
+    });
     let routes = options.routing().zip(server.topology.overview().borrow().route_port);
     let routes = routes.and_then(|(cluster, port)| listen::resolve(cluster.link.host(), port).ok()).unwrap_or_default();
-    let urls = Urls { clients: server.addresses.concat(), routes, monitoring: monitoring_at, websocket };
+    let urls = Urls { clients: server.addresses.concat(), routes, monitoring: monitoring_at, websocket, mqtt };
     let ports_file = urls.write(&options)?;
     tracing::info!("Server is ready");
     if options.streaming.is_some() && !role.is_standby() {
@@ -265,6 +271,7 @@ struct Urls {
     /// With the scheme.
     monitoring: Option<(&'static str, Vec<SocketAddr>)>,
     websocket: Option<(&'static str, Vec<SocketAddr>)>,
+    mqtt: Option<(&'static str, Vec<SocketAddr>)>,
 }
 
 impl Urls {
@@ -276,11 +283,11 @@ impl Urls {
             addresses.iter().flat_map(|address| ports::urls(scheme, *address)).collect()
         };
         let nats = urls(scheme, &self.clients);
-        let [monitoring, websocket] = [&self.monitoring, &self.websocket]
+        let [monitoring, websocket, mqtt] = [&self.monitoring, &self.websocket, &self.mqtt]
             .map(|listener| listener.as_ref().map(|(scheme, addresses)| urls(scheme, addresses)).unwrap_or_default());
         let has_tls = options.routing().is_some_and(|cluster| cluster.link.tls.is_some());
         let cluster = urls(if has_tls { "tls" } else { "nats" }, &self.routes);
-        let file = ports::write(dir, std::process::id(), &Ports { nats, monitoring, cluster, websocket });
+        let file = ports::write(dir, std::process::id(), &Ports { nats, monitoring, cluster, websocket, mqtt });
         file.map(Some).map_err(|error| format!("could not write ports file in {}: {error}", dir.display()))
     }
 }
@@ -488,6 +495,7 @@ struct BrokerSource {
     more_addresses: Vec<String>,
     monitoring_port: u16,
     websocket_port: Option<u16>,
+    mqtt_port: Option<u16>,
     ocsp_cache: ocsp::Cache,
 }
 
@@ -506,6 +514,7 @@ impl Source for BrokerSource {
             more_addresses: self.more_addresses.clone(),
             monitoring_port: self.monitoring_port,
             websocket_port: self.websocket_port,
+            mqtt_port: self.mqtt_port,
             ocsp_cache: self.ocsp_cache.clone(),
             access,
             overview: self.overview.borrow().clone(),

@@ -16,10 +16,10 @@ use crate::shard::routing::traced::{TraceRequest, Verdict};
 use crate::shard::service::purpose::is_for_all_servers;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Config, Local, Router, Shard};
-use crate::wire::connect;
 use crate::wire::errors::{CloseReason, Violation};
 use crate::wire::message::{Message, Tail};
 use crate::wire::parser::{Command, Publish};
+use crate::wire::{connect, mqtt};
 
 /// Longest queue group name; ring items give its length 16 bits.
 const QUEUE_NAME_MAX: usize = u16::MAX as usize;
@@ -211,52 +211,69 @@ impl Shard {
 
 impl Router {
     fn subscribe(&mut self, local: &mut Local, slot: ConnSlot, subject: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
+        match self.add_sub(local, slot, subject, queue, sid) {
+            Ok(_) => local.confirm(slot),
+            Err(violation) => local.violation(slot, &violation),
+        }
+    }
+
+    /// Subscribes a client, if it may.
+    pub(crate) fn add_sub<'a>(
+        &mut self,
+        local: &mut Local,
+        slot: ConnSlot,
+        subject: &'a [u8],
+        queue: Option<&'a [u8]>,
+        sid: &'a [u8],
+    ) -> Result<SubSlot, Violation<'a>> {
         let conn = &local.conns[slot];
         if let Some(queue) = queue
             && (queue == RESERVED_QUEUE || queue.starts_with(GROUPS_ONLY) || queue.len() > QUEUE_NAME_MAX)
         {
-            return local.violation(slot, &Violation::SubscribeQueue(subject, queue, sid));
+            return Err(Violation::SubscribeQueue(subject, queue, sid));
         }
         let receives = match &conn.permits {
             None => Receives::All,
             Some(permits) => match (permits.rules().may_subscribe(subject, queue, &mut local.looks), queue) {
                 (Some(receives), _) => receives,
-                (None, None) => return local.violation(slot, &Violation::Subscribe(subject, sid)),
-                (None, Some(queue)) => return local.violation(slot, &Violation::SubscribeQueue(subject, queue, sid)),
+                (None, None) => return Err(Violation::Subscribe(subject, sid)),
+                (None, Some(queue)) => return Err(Violation::SubscribeQueue(subject, queue, sid)),
             },
         };
         if self.config.max_sub_tokens.is_some_and(|max| subject::tokens(subject).count() > max) {
-            return local.violation(slot, &Violation::SubscribeTokens(subject, sid));
+            return Err(Violation::SubscribeTokens(subject, sid));
         }
         let facts = self.config.access.account(conn.account);
         let has_room = conn.subs.len() < ASSURED_SUBSCRIPTIONS && subject.len() <= SHORT_SUBJECT_BYTES
             || self.config.budget.takes_subscriptions_of(&facts.load);
         if !has_room || local.max_subs(slot).is_some_and(|max| conn.subs.len() >= max) {
-            return local.violation(slot, &Violation::MaximumSubscriptions);
+            return Err(Violation::MaximumSubscriptions);
         }
         let account = conn.account;
         // A sid in use keeps its subscription, and nobody looks at the new subject.
-        if local.find_sub(slot, sid).is_none() {
-            if !subject::is_valid_subscription(subject) {
-                return local.violation(slot, &Violation::InvalidSubject);
-            }
-            let sub = Sub {
-                conn: slot,
-                sid: sid.into(),
-                subject: subject.into(),
-                queue: queue.map(Into::into),
-                is_filtered: receives == Receives::Some,
-                delivered: 0,
-                max: u64::MAX,
-            };
-            self.accounts[account].charge_subscription(facts, memory_bytes(&sub, self.config.shards));
-            let sub_slot = local.insert_sub(sub);
-            self.accounts[account].subscribe(subject, queue, sub_slot);
-            self.tell_filter(local, sub_slot, true);
-            self.accounts[account].usage.inserts += 1;
-            self.feed_all(local, slot);
+        if let Some(known) = local.find_sub(slot, sid) {
+            return Ok(known);
         }
-        local.confirm(slot);
+        if !subject::is_valid_subscription(subject) {
+            return Err(Violation::InvalidSubject);
+        }
+        let sub = Sub {
+            conn: slot,
+            sid: sid.into(),
+            subject: subject.into(),
+            queue: queue.map(Into::into),
+            is_filtered: receives == Receives::Some,
+            is_mqtt: conn.socket.is_mqtt,
+            delivered: 0,
+            max: u64::MAX,
+        };
+        self.accounts[account].charge_subscription(facts, memory_bytes(&sub, self.config.shards));
+        let sub_slot = local.insert_sub(sub);
+        self.accounts[account].subscribe(subject, queue, sub_slot);
+        self.tell_filter(local, sub_slot, true);
+        self.accounts[account].usage.inserts += 1;
+        self.feed_all(local, slot);
+        Ok(sub_slot)
     }
 
     fn unsubscribe(&mut self, local: &mut Local, slot: ConnSlot, sid: &[u8], max: u64) {
@@ -330,7 +347,7 @@ impl Config {
     /// Subjects that clients may not publish to: servers talk to each other there, some of it in the system account.
     pub(crate) fn is_reserved_subject(&self, account: AccountNo, subject: &[u8]) -> bool {
         let is_system = || self.access.account(account).is_system;
-        [&b"_GR_."[..], b"$GR.", crate::shard::system::TUNNEL_PREFIX.as_bytes()]
+        [&b"_GR_."[..], b"$GR.", crate::shard::system::TUNNEL_PREFIX.as_bytes(), mqtt::link::PREFIX.as_bytes()]
             .iter()
             .any(|prefix| subject.starts_with(prefix))
             || subject.starts_with(b"$NRG.") && !is_system()
@@ -338,7 +355,7 @@ impl Config {
 }
 
 impl Local {
-    fn find_sub(&self, slot: ConnSlot, sid: &[u8]) -> Option<SubSlot> {
+    pub(crate) fn find_sub(&self, slot: ConnSlot, sid: &[u8]) -> Option<SubSlot> {
         let hash = std::hash::BuildHasher::hash_one(&self.hasher, sid);
         let subs = &self.conns[slot].subs;
         subs.find(hash, |sub| *self.subs[*sub].sid == *sid).copied()
@@ -401,10 +418,10 @@ impl Local {
         self.say(slot, format!("-ERR '{violation}'\r\n").as_bytes());
     }
 
-    /// Queues protocol text for a client, unless it has had its last words.
+    /// Queues text of the protocol of NATS for a client, unless it speaks another or has had its last words.
     pub(crate) fn say(&mut self, slot: ConnSlot, text: &[u8]) {
         let conn = &mut self.conns[slot];
-        if conn.closing.is_some() {
+        if conn.closing.is_some() || conn.socket.is_mqtt {
             return;
         }
         conn.out.write(&mut self.buffers, text);
@@ -426,6 +443,6 @@ pub(crate) fn may_be_reserved(subject: &[u8]) -> bool {
 }
 
 /// Reply subjects that clients may not use: servers answer on them.
-fn is_reserved_reply(reply: &[u8]) -> bool {
+pub(crate) fn is_reserved_reply(reply: &[u8]) -> bool {
     [&b"_R_."[..], b"_GR_.", b"$GR.", b"$JS.ACK."].iter().any(|prefix| reply.starts_with(prefix))
 }

@@ -160,12 +160,19 @@ pub(crate) struct SocketFacts {
     pub(crate) tls: Option<Arc<TlsFacts>>,
     /// The HTTP request that opened the WebSocket; `None` without WebSocket.
     pub(crate) websocket: Option<Box<websocket::Facts>>,
+    /// It speaks MQTT.
+    pub(crate) is_mqtt: bool,
 }
 
 impl SocketFacts {
     /// How the client is connected.
     pub(crate) fn kind(&self) -> ConnectionType {
-        if self.websocket.is_some() { ConnectionType::Websocket } else { ConnectionType::Standard }
+        match (self.is_mqtt, self.websocket.is_some()) {
+            (false, false) => ConnectionType::Standard,
+            (false, true) => ConnectionType::Websocket,
+            (true, false) => ConnectionType::Mqtt,
+            (true, true) => ConnectionType::MqttWs,
+        }
     }
 }
 
@@ -183,7 +190,7 @@ pub(crate) struct Pings {
     /// The first ping after CONNECT has been scheduled.
     pub(crate) started: bool,
     /// Last bytes from the client, nanoseconds of the shared clock.
-    pub(super) last_input: u64,
+    pub(crate) last_input: u64,
     /// The INFO that answers CONNECT is owed with the next PONG.
     pub(super) owes_info: bool,
     /// A PONG has been sent after CONNECT: asynchronous INFO may follow.
@@ -275,7 +282,7 @@ impl Conn {
             pings: Pings { last_input: now, ..Pings::default() },
             traffic: Traffic { last_activity: now, ..Traffic::default() },
             last_burst: 0,
-            socket: SocketFacts { peer, start, has_begun: false, tls: None, websocket: None },
+            socket: SocketFacts { peer, start, has_begun: false, tls: None, websocket: None, is_mqtt: false },
             neighbour: None,
         }
     }
@@ -342,6 +349,7 @@ impl Conn {
     pub(crate) fn label(&self) -> String {
         let (ip, port, cid) = (self.socket.peer.ip().to_canonical(), self.socket.peer.port(), self.cid);
         let id_name = match self.role() {
+            ConnKind::Client if self.socket.is_mqtt => "mid",
             ConnKind::Client if self.socket.websocket.is_some() => "wid",
             ConnKind::Client => "cid",
             ConnKind::Route => "rid",
@@ -382,6 +390,8 @@ pub(crate) struct Sub {
     pub(crate) queue: Option<Box<[u8]>>,
     /// Some messages of its subject are denied to the client.
     pub(crate) is_filtered: bool,
+    /// Its connection speaks MQTT.
+    pub(crate) is_mqtt: bool,
     /// Messages delivered.
     pub(crate) delivered: u64,
     /// Auto-unsubscribe limit; `u64::MAX` for none.
@@ -397,6 +407,7 @@ impl Sub {
             subject: pattern.into(),
             queue: None,
             is_filtered: false,
+            is_mqtt: false,
             delivered: 0,
             max: u64::MAX,
         }

@@ -15,9 +15,9 @@ use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::burst::is_ordinary;
 use crate::shard::slots::ConnSlot;
 use crate::shard::{Local, Shard};
-use crate::wire::cluster;
 use crate::wire::errors::CloseReason;
 use crate::wire::parser::{Command, Limits, More, ParseError, Step, parse, parse_canonical_pub};
+use crate::wire::{cluster, mqtt};
 
 /// Most bytes read from one connection in a turn: 16–64 KiB measured best.
 const READ_BYTES: usize = 64 << 10;
@@ -229,7 +229,7 @@ impl Shard {
 
     /// A client's large message that was begun before a pause keeps its reservation.
     fn finish_block<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: BytesMut) {
-        if self.local.pause_before(slot, &block) {
+        if !self.local.conns[slot].socket.is_mqtt && self.local.pause_before(slot, &block) {
             self.local.conns[slot].inflow.input = Input::Block { filled: block.len(), want: block.len(), block };
             return;
         }
@@ -242,6 +242,9 @@ impl Shard {
     pub(crate) fn run<I: Io>(&mut self, io: &mut I, slot: ConnSlot, bytes: &[u8]) -> usize {
         if self.local.conns[slot].neighbour.is_some() {
             return self.run_neighbour(io, slot, bytes);
+        }
+        if self.local.conns[slot].socket.is_mqtt {
+            return self.run_mqtt_client(io, slot, bytes);
         }
         let mut at = 0;
         let mut limits = self.local.limits(slot);
@@ -332,6 +335,10 @@ impl Shard {
                 Err(error) => self.parse_failed(io, slot, error, block),
             };
         }
+        if self.local.conns[slot].socket.is_mqtt {
+            self.run_mqtt_client(io, slot, block);
+            return;
+        }
         let limits = self.local.limits(slot);
         match parse(block, &limits) {
             Ok(Step::Done(command, _)) => {
@@ -390,6 +397,9 @@ impl Reader {
                 Ok(cluster::Step::More(more)) => Some(more),
                 _ => None,
             }
+        } else if conn.socket.is_mqtt {
+            let extent = mqtt::extent(rest).ok().flatten().filter(|_| conn.login.stage == Stage::Open);
+            extent.map(|extent| More::Payload { command_bytes: extent.bytes, line_bytes: extent.header_bytes })
         } else {
             match parse(rest, &limits) {
                 Ok(Step::More(more)) => Some(more),

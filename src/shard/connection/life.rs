@@ -37,7 +37,7 @@ pub(super) enum Occasion {
 
 impl Shard {
     pub(crate) fn open<I: Io>(&mut self, io: &mut I, peer: SocketAddr, arrival: Arrival) -> ConnSlot {
-        let Arrival { greeting, tls, websocket } = arrival;
+        let Arrival { greeting, tls, websocket, is_mqtt } = arrival;
         self.local.now = io.now();
         let shared = &self.local.shared;
         let cid = shared.next_id();
@@ -46,7 +46,8 @@ impl Shard {
         let nonce = self.config.access.needs_nonce().then(crate::auth::verify::nonce).flatten().map(Box::from);
         let mut conn = Conn::new(cid, peer, Stage::Open, self.local.now);
         (conn.login.nonce, conn.socket.tls, conn.socket.websocket) = (nonce, tls.map(Arc::from), websocket);
-        if self.config.access.is_required(conn.socket.kind()) {
+        conn.socket.is_mqtt = is_mqtt;
+        if is_mqtt || self.config.access.is_required(conn.socket.kind()) {
             conn.login.stage = Stage::Unauthenticated;
         }
         let slot = self.local.conns.insert(conn);
@@ -93,6 +94,8 @@ impl Shard {
             }
             _ if conn.closing.is_some() => {}
             Timer::Ping if conn.neighbour.is_some() => self.ping_neighbour(slot),
+            Timer::Ping if conn.socket.is_mqtt => self.check_keep_alive(slot),
+            Timer::Fetch => self.local.retry_fetch(slot),
             Timer::Ping => self.ping(slot),
             Timer::Expiry => self.check_expiry(slot),
             Timer::Auth if conn.login.may_time_out() => self.close(slot, CloseReason::AuthenticationTimeout),
@@ -178,6 +181,9 @@ impl Shard {
         }
         if let Some(text) = reason.error_text() {
             self.local.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
+        }
+        if self.local.conns[slot].socket.is_mqtt {
+            self.local.close_mqtt_client(slot, reason);
         }
         self.router.ledger.close(&self.local.conns[slot], reason);
         self.router.advise_connection(&self.local, slot, Some(reason));
@@ -278,6 +284,7 @@ impl Shard {
         let is_waiting = |conn: &Conn| conn.closing.is_none() && (conn.stops.any() || conn.inflow.has_paused_input());
         let mut ready = self.local.due.ready.iter().filter_map(|slot| self.local.conns.get(*slot));
         self.has_service_answered()
+            && !self.local.mqtt.is_waiting(self.local.now)
             && ready.all(|conn| conn.neighbour.is_some())
             && !self.router.siblings.is_spilled()
             && !self.local.conns.iter().any(|(_, conn)| is_waiting(conn))

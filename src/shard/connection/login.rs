@@ -84,7 +84,7 @@ impl Shard {
         self.judge(io, slot, connect);
     }
 
-    fn judge<I: Io>(&mut self, io: &mut I, slot: ConnSlot, connect: Connect) {
+    pub(crate) fn judge<I: Io>(&mut self, io: &mut I, slot: ConnSlot, connect: Connect) {
         let conn = &mut self.local.conns[slot];
         let nonce = conn.login.nonce.as_deref().unwrap_or_default();
         let (kind, tls) = (conn.socket.kind(), conn.socket.tls.as_deref());
@@ -204,6 +204,9 @@ impl Shard {
         if is_first {
             // CONNECT is the answer to INFO. The first ping measures better.
             conn.pings.rtt = self.local.now.saturating_sub(conn.socket.start.tick.nanos()).max(1);
+            if conn.socket.is_mqtt {
+                return self.begin_mqtt_session(slot);
+            }
             self.local.ping_soon(slot, &mut self.router.rng);
         }
         self.local.confirm(slot);

@@ -78,7 +78,7 @@ pub(crate) struct RateLimit {
 
 impl RateLimit {
     /// A message has been executed.
-    pub(super) fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.paid = 0;
     }
 }
@@ -111,11 +111,16 @@ impl Local {
     /// Stops reading a client if its next `publish`, a command of so many bytes, has to wait. Returns whether it does.
     #[inline]
     pub(super) fn awaits_tokens(&mut self, slot: ConnSlot, publish: &[u8], bytes: usize) -> bool {
+        self.conns[slot].rate_limit.is_some() && self.awaits_tokens_for(slot, subject_of(publish), bytes)
+    }
+
+    /// The same by the subject.
+    pub(crate) fn awaits_tokens_for(&mut self, slot: ConnSlot, subject: &[u8], bytes: usize) -> bool {
         let conn = &mut self.conns[slot];
         let Some(limit) = &mut conn.rate_limit else { return false };
         conn.permits.iter_mut().for_each(|permits| permits.throttled_ns += std::mem::take(&mut limit.wait_ns));
         // A user without rights must not use up what the others have.
-        let spares_account = self.will_deny(slot, subject_of(publish));
+        let spares_account = self.will_deny(slot, subject);
         let (now, conn) = (self.now, &mut self.conns[slot]);
         let Some(limit) = &mut conn.rate_limit else { return false };
         limit.spares_account = spares_account;

@@ -51,11 +51,12 @@ pub(crate) struct Arrival {
     pub(crate) greeting: Greeting,
     pub(crate) tls: Option<Box<TlsFacts>>,
     pub(crate) websocket: Option<Box<websocket::Facts>>,
+    pub(crate) is_mqtt: bool,
 }
 
 impl Arrival {
     pub(crate) fn of(greeting: Greeting) -> Self {
-        Self { greeting, tls: None, websocket: None }
+        Self { greeting, tls: None, websocket: None, is_mqtt: false }
     }
 }
 
@@ -67,9 +68,10 @@ impl Shard {
         io: &mut I,
         peer: SocketAddr,
         greets: bool,
+        is_mqtt: bool,
     ) -> Option<ConnSlot> {
         let greeting = if greets { Greeting::BeforeHandshake } else { Greeting::AfterHandshake };
-        let slot = self.open(io, peer, Arrival::of(greeting));
+        let slot = self.open(io, peer, Arrival { is_mqtt, ..Arrival::of(greeting) });
         self.local.conns[slot].closing.is_none().then_some(slot)
     }
 

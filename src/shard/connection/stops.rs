@@ -82,7 +82,7 @@ impl Stops {
         }
     }
 
-    pub(super) fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.is_held() || self.is_suspended() || self.until != 0
     }
 

@@ -22,6 +22,8 @@ pub(crate) enum Timer {
     Linger,
     /// The time of its user is over.
     Expiry,
+    /// A client of MQTT may have read enough for more retained messages.
+    Fetch,
 }
 
 /// A connection to wake: its slot, its id, what for.

@@ -336,7 +336,7 @@ impl Local {
             && conn.closing.is_none()
             && (publisher.echo || publisher.here != Some(sub.conn))
             && (conn.options.headers || burst.totals.with_headers == 0)
-            && !sub.is_filtered
+            && !(sub.is_filtered | sub.is_mqtt)
             && sub.delivered + (burst.count() as u64) < sub.max
             && bytes <= FLUSH_BYTES
             && conn.out.pending() + bytes <= self.thresholds.unhindered_bytes(publisher.origin)

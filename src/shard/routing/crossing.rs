@@ -857,8 +857,7 @@ impl Local {
             requester.server = Some(self.config.info.server_name.clone());
             requester.cluster.clone_from(&self.cluster.name);
             requester.kind = Some(conn.role().name().into());
-            let transport = if conn.socket.websocket.is_some() { "websocket" } else { "nats" };
-            requester.client_type = conn.neighbour.is_none().then(|| transport.into());
+            requester.client_type = conn.neighbour.is_none().then(|| conn.socket.kind().protocol().into());
         }
         requester
     }

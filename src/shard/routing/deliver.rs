@@ -35,11 +35,11 @@ pub(super) const COMMON_SUBSCRIBERS_MIN: usize = if cfg!(test) { 2 } else { 5 };
 const COMMON_SIDS_MAX: usize = 4;
 
 /// One message or burst as it stands in the shard's open run, by sid.
-pub(super) type Rendered = SmallVec<[(Sid, RunPart); COMMON_SIDS_MAX]>;
+pub(crate) type Rendered = SmallVec<[(Sid, RunPart); COMMON_SIDS_MAX]>;
 
 /// What has been rendered for `sid`, or is now by `write`; `None` if there are too many other sids.
 #[inline(always)]
-pub(super) fn rendered_part(
+pub(crate) fn rendered_part(
     rendered: &mut Rendered,
     buffers: &mut Buffers,
     sid: &[u8],
@@ -655,6 +655,7 @@ impl Local {
         let Some(conn) = self.conns.get_mut(sub.conn) else {
             if sub.conn == ConnSlot::SYSTEM {
                 return self.latencies.take_half(slot, message)
+                    || self.take_for_mqtt_link(slot, message, publisher)
                     || self.system.as_ref().is_some_and(|system| system.take(slot, publisher.origin, message));
             }
             debug_assert_eq!(sub.conn, ConnSlot::SERVICE, "a subscription goes with its connection");
@@ -662,6 +663,9 @@ impl Local {
         };
         if conn.obstacle(sub, message, publisher, &mut self.looks).is_some() {
             return false;
+        }
+        if sub.is_mqtt {
+            return self.deliver_to_mqtt(slot, message, publisher, rendered);
         }
         if let Some(permits) = &mut conn.permits
             && message.reply_bytes != 0
@@ -706,7 +710,7 @@ impl Local {
 
     /// Has a client written to, for which `pending` bytes were queued before its last messages.
     #[inline(always)]
-    pub(super) fn note_output(&mut self, slot: ConnSlot, pending: usize) {
+    pub(crate) fn note_output(&mut self, slot: ConnSlot, pending: usize) {
         let conn = &mut self.conns[slot];
         let pending_now = conn.out.pending();
         self.due.write(slot, conn);

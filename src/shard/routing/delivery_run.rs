@@ -49,7 +49,7 @@ impl Local {
         let &[slot] = slots else { return };
         let sub = &mut self.subs[slot];
         let Some(conn) = self.conns.get_mut(sub.conn) else { return };
-        if self.tracer.observes || conn.closing.is_some() || sub.is_filtered || !conn.options.headers {
+        if self.tracer.observes || conn.closing.is_some() || sub.is_filtered || sub.is_mqtt || !conn.options.headers {
             return;
         }
         let (pending, sid) = (conn.out.pending(), &sub.sid[..]);

@@ -114,7 +114,7 @@ impl Router {
             token_user: conn.login.basis.token_user().cloned(),
             proxy: conn.login.basis.proxy.clone(),
             permissions: conn.permits.as_ref().map(|permits| permits.rules().clone()),
-            websocket: conn.socket.websocket.is_some(),
+            connection_type: conn.socket.kind(),
             tls: conn.socket.tls.clone(),
             subscriptions,
         };

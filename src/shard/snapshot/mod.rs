@@ -19,6 +19,7 @@ pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
 use crate::auth::rights::permissions::Permissions;
 use crate::auth::{AccountNo, Proxy, TokenUser};
 use crate::base::clock::Moment;
+use crate::config::access::authorization::ConnectionType;
 use crate::shard::memory::Figures;
 use crate::shard::neighbours::handover::LinkSettings;
 use crate::wire::tls::TlsFacts;
@@ -297,8 +298,8 @@ pub struct ConnSnapshot {
     pub(crate) proxy: Option<Arc<Proxy>>,
     /// What it may do; everything if there are none.
     pub(crate) permissions: Option<Arc<Permissions>>,
-    /// It came to the WebSocket listener.
-    pub(crate) websocket: bool,
+    /// How a client is connected.
+    pub(crate) connection_type: ConnectionType,
     /// What its TLS handshake found out; `None` without TLS.
     pub(crate) tls: Option<Arc<TlsFacts>>,
     /// Subscriptions, if wanted.
@@ -331,7 +332,7 @@ impl ConnSnapshot {
             token_user: None,
             proxy: None,
             permissions: None,
-            websocket: false,
+            connection_type: ConnectionType::Standard,
             tls: None,
             subscriptions: Vec::new(),
         }
@@ -343,7 +344,12 @@ impl ConnSnapshot {
 
     /// How a client is connected; `None` for servers.
     pub(crate) fn client_type(&self) -> Option<&'static str> {
-        (self.kind == ConnKind::Client).then_some(if self.websocket { "websocket" } else { "nats" })
+        (self.kind == ConnKind::Client).then_some(self.connection_type.protocol())
+    }
+
+    /// The id of a client of MQTT.
+    pub(crate) fn mqtt_client(&self) -> Option<&str> {
+        (self.client_type() == Some("mqtt")).then_some(&self.name)
     }
 }
 

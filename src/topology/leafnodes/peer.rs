@@ -189,8 +189,12 @@ fn stream_subjects(settings: &Settings, account: AccountNo, crossing: Crossing) 
     }
     let replication = if crossing.tunnels { FOREIGN_REPLICATION_SUBJECTS } else { REPLICATION_SUBJECTS };
     let requests = CLIENT_SUBJECTS.iter().map(|(subject, _)| *subject).filter(|_| !crossing.requests);
-    let imports =
+    let mut imports =
         Vec::from_iter(requests.chain(replication.into_iter().filter(|_| facts.is_system)).map(str::to_owned));
+    // Likewise one store answers the links of MQTT.
+    if !crossing.requests && settings.access.system_account().is_none_or(|system| system == account) {
+        imports.push(format!("{}>", crate::wire::mqtt::link::PREFIX));
+    }
     let own = settings.info.domain.iter().filter(|_| !crossing.requests).map(|domain| format!("$JS.{domain}.API.>"));
     Flows { exports: imports.iter().cloned().chain(own).collect(), imports }
 }

@@ -439,7 +439,10 @@ pub(crate) fn close_code(reason: CloseReason) -> u16 {
         | CloseReason::MaximumSubscriptions
         | CloseReason::ConnectionThrottled
         | CloseReason::MaximumControlLine => 1008,
-        CloseReason::UnknownOperation | CloseReason::ParseError | CloseReason::InvalidProtocol => 1002,
+        CloseReason::UnknownOperation
+        | CloseReason::Mqtt(_)
+        | CloseReason::ParseError
+        | CloseReason::InvalidProtocol => 1002,
         CloseReason::MaximumPayload => 1009,
         CloseReason::ReadError
         | CloseReason::WriteError

@@ -39,6 +39,8 @@ pub struct Rules {
     pub(crate) compression: bool,
     /// The server accepts leafnodes.
     pub(crate) takes_leafnodes: bool,
+    /// It accepts clients of MQTT.
+    pub(crate) takes_mqtt: bool,
     /// Names of the cookies with user, password, token and the JWT of a user.
     pub(crate) cookies: [Option<String>; 4],
 }
@@ -46,6 +48,8 @@ pub struct Rules {
 /// What a request says beside asking for an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
+    /// It asks for MQTT.
+    pub(crate) is_mqtt: bool,
     /// First address of `X-Forwarded-For`.
     pub(crate) forwarded_for: Option<IpAddr>,
     /// User of the user cookie.
@@ -177,7 +181,8 @@ fn answer(request: &httparse::Request<'_, '_>, rules: &Rules) -> Result<Accepted
         return Err(if request.method == Some("HEAD") { refusal.without_body() } else { refusal });
     }
     let path = request.path.unwrap_or_default().split('?').next().unwrap_or_default();
-    if path.ends_with("/mqtt") {
+    let is_mqtt = path.ends_with("/mqtt");
+    if is_mqtt && !rules.takes_mqtt {
         return Err(Refusal::new(404, "mqtt websocket endpoint not enabled"));
     }
     let is_leafnode = path.ends_with(LEAFNODE_PATH);
@@ -214,6 +219,10 @@ fn answer(request: &httparse::Request<'_, '_>, rules: &Rules) -> Result<Accepted
     if deflates {
         response += DEFLATE_FIELD;
     }
+    let is_offered = |name: &&str| is_mqtt && has_word(request, "Sec-WebSocket-Protocol", name);
+    if let Some(name) = ["mqtt", "mqttv3.1"].into_iter().find(is_offered) {
+        response += &format!("Sec-WebSocket-Protocol: {name}\r\n");
+    }
     if unmasked {
         response += NO_MASKING_FIELD;
     }
@@ -223,7 +232,7 @@ fn answer(request: &httparse::Request<'_, '_>, rules: &Rules) -> Result<Accepted
     response += "\r\n";
     let [user, pass, token, jwt] = rules.cookies.each_ref().map(|name| cookie(request, name.as_deref()?));
     let forwarded_for = first("X-Forwarded-For").split(',').next().and_then(|first| first.trim().parse().ok());
-    let facts = Facts { forwarded_for, user, pass, token, jwt };
+    let facts = Facts { is_mqtt, forwarded_for, user, pass, token, jwt };
     let frame_limits = frame_limits(first("User-Agent"));
     Ok(Accepted { response: response.into_bytes(), facts, is_leafnode, unmasked, deflates, frame_limits })
 }

@@ -35,6 +35,8 @@ pub(crate) struct Opening {
     pub(crate) proxied: bool,
     /// A TLS handshake.
     pub(crate) handshake: Handshake,
+    /// It has come to the listener for MQTT, which has its own certificates.
+    pub(crate) is_mqtt: bool,
 }
 
 /// How a handshake begins.
@@ -202,7 +204,10 @@ impl Begin {
             Handshake::FirstWithin { time, is_optional } => {
                 if timeout(time, stream.peek(&mut first)).await.is_err() {
                     let handshake = if is_optional { Handshake::Optional } else { Handshake::AfterInfo };
-                    return Ok(Outcome::Silent(stream.into_std()?, Opening { proxied: false, handshake }));
+                    return Ok(Outcome::Silent(
+                        stream.into_std()?,
+                        Opening { proxied: false, handshake, ..self.opening },
+                    ));
                 }
             }
         }

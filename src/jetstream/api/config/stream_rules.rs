@@ -60,6 +60,7 @@ impl StreamConfig {
         self.check_origins()?;
         self.check_subjects()?;
         self.check_transforms()?;
+        self.check_session_store()?;
         let prefers_server = self.placement.as_ref().is_some_and(|placement| !placement.preferred.is_empty());
         invalid_if(prefers_server, "preferred server not permitted in placement")?;
         self.placement.take_if(|placement| placement.cluster.is_empty() && placement.tags.is_empty());
@@ -202,6 +203,8 @@ impl StreamConfig {
         invalid_if(changes_counter, "stream configuration update can not change message counter setting")?;
         invalid_if(old.allow_msg_schedules && !self.allow_msg_schedules, "message schedules can not be disabled")?;
         invalid_if(old.persist_mode != self.persist_mode, "stream configuration update can not change persist mode")?;
+        let changes_purpose = old.is_session_store() != self.is_session_store();
+        invalid_if(changes_purpose, "stream configuration update can not change the metadata 'mqtt'")?;
         // The numbers that there are stay as they are.
         self.first_seq = old.first_seq;
         if self.sealed {

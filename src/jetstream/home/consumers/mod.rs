@@ -285,7 +285,7 @@ fn admits_consumer<'a>(
 }
 
 /// The lower of the limits that a stream and its account have set.
-fn stated_max_consumers(server: &Server, account: AccountNo, stream: &StreamConfig) -> Option<i64> {
+pub(super) fn stated_max_consumers(server: &Server, account: AccountNo, stream: &StreamConfig) -> Option<i64> {
     let of_account = server.accounts.limits_for(account, stream.replicas()).map(|limits| limits.max_consumers);
     [Some(stream.max_consumers), of_account].into_iter().flatten().filter(|max| *max > 0).min()
 }

@@ -17,7 +17,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::home::Context;
 use crate::jetstream::home::positions::Position;
 use crate::storage::log::{Message, Pending, StreamId};
-use crate::storage::store::Messages;
+use crate::storage::store::{Messages, Values};
 use crate::storage::stream::{Admitted, BatchRefused, Inbound, Numbering, Parts, RefusalReason, Refused, Stamp};
 use crate::wire::headers::header_value;
 
@@ -39,6 +39,8 @@ pub(in crate::jetstream::home) enum Origin<'a> {
         key: u64,
         position: &'a Position,
     },
+    /// The store of MQTT, with the records that belong to the message.
+    Sessions(Option<&'a Values>),
     Archive,
     /// Nowhere: numbers are used up, which takes no room.
     Gap,
@@ -89,7 +91,7 @@ impl Writer<'_> {
         match origin {
             Origin::Source { key, position } => values = self.positions.for_entry(context, of, key, position),
             Origin::Mirror { acknowledges: true } => values = self.positions.time_for_entry(context, of),
-            Origin::Mirror { acknowledges: false } | Origin::Gap => {}
+            Origin::Mirror { acknowledges: false } | Origin::Gap | Origin::Sessions(_) => {}
             Origin::Client | Origin::Archive if !entry.config.allow_msg_schedules => {}
             Origin::Client | Origin::Archive | Origin::Schedule { .. } => {
                 planned = entry.schedules.changes_by(context.now.time(), all);
@@ -103,7 +105,8 @@ impl Writer<'_> {
             }
         }
 
-        let admitted = match context.store.append(context.now, of, messages, values.as_ref()) {
+        let values = if let Origin::Sessions(values) = origin { values } else { values.as_ref() };
+        let admitted = match context.store.append(context.now, of, messages, values) {
             Ok(admitted) if admitted.duplicate => return Ok(admitted),
             Ok(admitted) => admitted,
             Err(batch) if batch.refused.why == RefusalReason::Unsettled => return Err(Rejection::Later),

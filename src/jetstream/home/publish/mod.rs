@@ -404,6 +404,9 @@ impl Home {
     pub(in crate::jetstream) fn publish(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         let publish = Publish::from(mail);
         let Some(entry) = self.streams.get(of) else { return };
+        if entry.config.is_session_store() {
+            return self.publish_to_sessions(context, of, mail);
+        }
         let offer = |context: &Context<'_>| {
             let is_late = context.store.queue_age_ns(context.now, of) >= QUEUE_AGE_NS_MAX;
             Offer { is_excess: is_late && mail.reply.is_empty(), ..Offer::new(mail.source, mail.bytes()) }

@@ -68,6 +68,7 @@ impl StreamEntry {
         self.intake.backlog.is_empty()
             && self.mappings.is_none()
             && self.republisher.is_none()
+            && !config.is_session_store()
             && !(config.sealed || config.allow_msg_counter || config.allow_msg_schedules || self.is_channel)
     }
 

@@ -13,6 +13,7 @@ use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
 use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::slots::SubSlot;
+use crate::wire::mqtt::link::QUEUED_PREFIX;
 
 /// Other servers that want the messages of a subject.
 #[derive(Debug, Default)]
@@ -148,6 +149,9 @@ impl Account {
         if *entries == 0 {
             self.acks.choosy -= is_choosy();
             self.holders.remove(&number);
+        }
+        if key.strip_prefix(QUEUED_PREFIX) == Some(b">") {
+            self.foreign_mqtt_stores = self.foreign_mqtt_stores + usize::from(new > 0) - usize::from(old > 0);
         }
         self.replace(key, |weight| Target::Neighbour { holder: number, weight }, old, new);
         let (pattern, queue) = split_key(key);

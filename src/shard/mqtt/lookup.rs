@@ -1,0 +1,102 @@
+//! Whether an account has a store. The first link that finds none creates it, as a client of JetStream's API.
+//!
+//! Without a store, publishes are acknowledged unstored. So one is taken to be absent only if JetStream says so, or if there is no
+//! JetStream in reach and has been no store. Silence may be an election.
+
+use serde_json::{Value, json};
+
+use super::Inbox;
+use super::link::Presence;
+use super::publish::Parts;
+use crate::auth::AccountNo;
+use crate::shard::Shard;
+use crate::shard::io::Io;
+use crate::wire::mqtt::link::{PUBLISH_PREFIX, STREAM, STREAM_MARK};
+use crate::wire::mqtt::reply;
+
+const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
+/// How long a store is taken to be absent, unless it is heard of.
+const ABSENCE_NS: u64 = 2_000_000_000;
+/// Errors of the API.
+const NOT_FOUND: u64 = 10059;
+const NOT_ENABLED: u64 = 10039;
+const NAME_IN_USE: u64 = 10058;
+const UNAVAILABLE: u64 = 503;
+
+impl Shard {
+    /// A frame has not been answered.
+    pub(super) fn look_for_store<I: Io>(&mut self, io: &mut I, account: AccountNo) {
+        let (link, now) = (self.local.mqtt.link(account), self.local.now);
+        if now < link.clock.next_lookup {
+            return;
+        }
+        link.clock.next_lookup = now + LOOKUP_INTERVAL_NS;
+        let may_be_elsewhere = link.presence == Presence::Present && self.config.has_other_servers;
+        if !self.ask_api(io, account, "INFO", b"") && !self.has_own_jetstream(account) && !may_be_elsewhere {
+            self.note_absence(account, false);
+        }
+    }
+
+    fn has_own_jetstream(&self, account: AccountNo) -> bool {
+        self.config.mqtt.creates_stream && self.config.access.account(account).storage.is_some()
+    }
+
+    /// Returns whether anybody listens.
+    fn ask_api<I: Io>(&mut self, io: &mut I, account: AccountNo, call: &str, payload: &[u8]) -> bool {
+        let link = self.local.mqtt.link(account);
+        let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), format!("{}{:x}", reply::PREFIX, link.id));
+        self.listen_for_link(account, account, Inbox::Lookup, || inbox.clone().into_bytes());
+        self.send_for_link(
+            io,
+            account,
+            Parts { subject: subject.as_bytes(), reply: inbox.as_bytes(), headers: b"", payload },
+        )
+    }
+
+    /// Takes an answer of the API.
+    pub(super) fn take_lookup<I: Io>(&mut self, io: &mut I, account: AccountNo, answer: &[u8]) {
+        let Ok(answer) = serde_json::from_slice::<Value>(answer) else { return };
+        let may_create = self.has_own_jetstream(account);
+        let (error, link) = (&answer["error"], self.local.mqtt.link(account));
+        let is_of_creation = answer["type"].as_str().is_some_and(|name| name.ends_with("create_response"));
+        let fault = match error["err_code"].as_u64() {
+            _ if link.clock.waits_since.is_none() => return,
+            None if answer["config"]["metadata"][STREAM_MARK.0] == STREAM_MARK.1 => return,
+            None => "a stream of that name is there for another purpose",
+            Some(NOT_FOUND | NOT_ENABLED) if !may_create => return self.note_absence(account, false),
+            Some(NOT_FOUND) if !is_of_creation => {
+                let config = json!({
+                    "name": STREAM,
+                    "description": "Sessions, queues and retained messages of MQTT",
+                    "subjects": [format!("{PUBLISH_PREFIX}>")],
+                    "num_replicas": self.config.mqtt.replicas(),
+                    "discard": "new",
+                    "allow_direct": true,
+                    "allow_msg_ttl": true,
+                    "deny_delete": true,
+                    "deny_purge": true,
+                    "metadata": {STREAM_MARK.0: STREAM_MARK.1},
+                });
+                self.ask_api(io, account, "CREATE", config.to_string().as_bytes());
+                return;
+            }
+            Some(number) if !is_of_creation || number == NAME_IN_USE || error["code"] == UNAVAILABLE => return,
+            Some(_) => error["description"].as_str().unwrap_or_default(),
+        };
+        let name = &self.config.access.account(account).name;
+        tracing::error!(
+            "MQTT: account '{name}' has no persistent sessions and no retained messages: \
+             the stream {STREAM} cannot be created: {}",
+            fault.escape_debug()
+        );
+        self.note_absence(account, true);
+    }
+
+    fn note_absence(&mut self, account: AccountNo, is_fault: bool) {
+        self.close_clients(account, |client| client.session.is_some());
+        let (link, until) = (self.local.mqtt.link(account), self.local.now + ABSENCE_NS);
+        (link.presence, link.clock.waits_since) = (Presence::Absent { until, is_fault }, None);
+        link.begin_round(Vec::new());
+        self.local.mqtt.active.insert(account);
+    }
+}

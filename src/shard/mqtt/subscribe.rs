@@ -1,0 +1,140 @@
+//! Topic filters as subscriptions.
+//!
+//! A persistent session has them too: its messages at QoS 0 come that way, and they decide what its client may get.
+
+use super::link::{Entry, Then};
+use crate::shard::slots::{ConnSlot, SubSlot};
+use crate::shard::{Local, Shard};
+use crate::wire::errors::Violation;
+use crate::wire::mqtt::Reason;
+use crate::wire::mqtt::control::{self, RetainHandling};
+use crate::wire::mqtt::link::{Action, Filter, FilterChange};
+use crate::wire::mqtt::topic::Patterns;
+
+/// What a subscription has beside its subject.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SubOptions {
+    pub(super) qos: u8,
+    pub(super) no_local: bool,
+    pub(super) retain_as_published: bool,
+    /// Zero for none.
+    pub(super) id: u32,
+}
+
+/// A SUBACK that has yet to be sent.
+#[derive(Debug)]
+pub(super) struct Suback {
+    packet_id: u16,
+    outcomes: Vec<Result<u8, Reason>>,
+    /// The filters that are granted; whether each is new; and whether it gets retained messages.
+    granted: Vec<(Filter, bool, bool)>,
+}
+
+/// The sids of a filter's [subscriptions](Patterns::each). No filter has `##`.
+fn sids(filter: &str) -> impl Iterator<Item = String> {
+    std::iter::once(filter.to_owned()).chain(filter.ends_with("/#").then(|| format!("{filter}#")))
+}
+
+impl Shard {
+    pub(super) fn take_subscribe(&mut self, slot: ConnSlot, packet_id: u16, filters: Vec<(Filter, RetainHandling)>) {
+        self.local.conns[slot].traffic.last_activity = self.local.now;
+        let mut suback = Suback { packet_id, outcomes: Vec::new(), granted: Vec::new() };
+        for (mut filter, handling) in filters {
+            filter.qos = filter.qos.min(if self.config.mqtt.downgrades_qos2 { 1 } else { 2 });
+            let added = self.add_filter(slot, &filter);
+            suback.outcomes.push(added.map(|_| filter.qos as u8));
+            let Ok(is_new) = added else { continue };
+            let fetches = handling == RetainHandling::SendAtSubscribe
+                || handling == RetainHandling::SendAtSubscribeIfNotExist && is_new;
+            suback.granted.push((filter, is_new, fetches));
+        }
+        if self.local.mqtt.client(slot).session.is_none() || suback.granted.is_empty() {
+            return self.send_suback(slot, suback, true);
+        }
+        let added = suback.granted.iter().map(|(filter, ..)| filter.clone()).collect();
+        let change = FilterChange { added, removed: Vec::new() };
+        self.local.enqueue(slot, Entry::new(Action::Change(change), Then::Suback(Box::new(suback))));
+    }
+
+    pub(super) fn send_suback(&mut self, slot: ConnSlot, mut suback: Suback, is_kept: bool) {
+        if !is_kept {
+            suback.outcomes.iter_mut().for_each(|outcome| *outcome = outcome.and(Err(Reason::QuotaExceeded)));
+            for (filter, ..) in suback.granted.drain(..).filter(|(_, is_new, _)| *is_new) {
+                self.remove_filter(slot, &filter.text);
+            }
+        }
+        let version = self.local.mqtt.client(slot).version;
+        self.local.write_packet(slot, &control::suback(version, suback.packet_id, &suback.outcomes));
+        for (filter, ..) in suback.granted.iter().filter(|(.., fetches)| *fetches) {
+            sids(&filter.text).for_each(|sid| self.local.fetch_retained(slot, sid.into_bytes()));
+        }
+    }
+
+    /// Subscribes, or changes the options of a subscription. Returns whether it is new.
+    pub(super) fn add_filter(&mut self, slot: ConnSlot, filter: &Filter) -> Result<bool, Reason> {
+        let patterns = Patterns::of(&filter.text).ok_or(Reason::TopicFilterInvalid)?;
+        let (each, queue) = (patterns.each(), patterns.queue.as_deref());
+        if !self.config.fits_control_line(each[0].len() + queue.map_or(0, <[u8]>::len)) {
+            return Err(Reason::TopicFilterInvalid);
+        }
+        let Filter { no_local, retain_as_published, id, .. } = *filter;
+        let options = SubOptions { qos: filter.qos as u8, no_local, retain_as_published, id };
+        self.local.mqtt.client(slot).has_options |= retain_as_published || id != 0;
+        let is_stored_share = queue.is_some() && filter.qos > 0 && self.local.mqtt.client(slot).session.is_some();
+        let is_new = self.local.find_sub(slot, filter.text.as_bytes()).is_none();
+        for (pattern, sid) in each.into_iter().zip(&Vec::from_iter(sids(&filter.text))) {
+            let known = self.local.find_sub(slot, sid.as_bytes());
+            match known.map_or_else(|| self.router.add_sub(&mut self.local, slot, pattern, queue, sid.as_bytes()), Ok) {
+                // The store would give it a share of messages that it may not have, and no other member would get those.
+                Ok(sub_slot) if is_stored_share && self.local.subs[sub_slot].is_filtered => {
+                    self.remove_filter(slot, &filter.text);
+                    return Err(Reason::NotAuthorized);
+                }
+                Ok(sub_slot) => self.local.set_sub_options(sub_slot, options),
+                Err(violation) => {
+                    self.local.violation(slot, &violation);
+                    self.remove_filter(slot, &filter.text);
+                    return Err(match violation {
+                        Violation::MaximumSubscriptions => Reason::QuotaExceeded,
+                        Violation::InvalidSubject | Violation::SubscribeTokens(..) => Reason::TopicFilterInvalid,
+                        _ => Reason::NotAuthorized,
+                    });
+                }
+            }
+        }
+        Ok(is_new)
+    }
+
+    /// Returns whether there was such a subscription.
+    fn remove_filter(&mut self, slot: ConnSlot, filter: &str) -> bool {
+        let found = Vec::from_iter(sids(filter).filter_map(|sid| self.local.find_sub(slot, sid.as_bytes())));
+        found.iter().for_each(|sub_slot| self.router.remove_sub(&mut self.local, *sub_slot));
+        self.router.feed_all(&mut self.local, slot);
+        !found.is_empty()
+    }
+
+    pub(super) fn take_unsubscribe(&mut self, slot: ConnSlot, packet_id: u16, removed: Vec<String>) {
+        self.local.conns[slot].traffic.last_activity = self.local.now;
+        let existed = Vec::from_iter(removed.iter().map(|filter| self.remove_filter(slot, filter)));
+        let client = self.local.mqtt.client(slot);
+        let packet = control::unsuback(client.version, packet_id, &existed);
+        if client.session.is_none() {
+            return self.local.write_packet(slot, &packet);
+        }
+        let change = FilterChange { added: Vec::new(), removed };
+        self.local.enqueue(slot, Entry::new(Action::Change(change), Then::Write(packet)));
+    }
+}
+
+impl Local {
+    fn set_sub_options(&mut self, SubSlot(index): SubSlot, options: SubOptions) {
+        let all = &mut self.mqtt.options;
+        all.resize(all.len().max(index as usize + 1), SubOptions::default());
+        all[index as usize] = options;
+    }
+
+    #[inline]
+    pub(super) fn sub_options(&self, SubSlot(index): SubSlot) -> SubOptions {
+        self.mqtt.options[index as usize]
+    }
+}
