@@ -17,6 +17,7 @@ mod frames;
 #[cfg(any(fuzzing, clippy))]
 mod guided;
 mod jetstream;
+mod mqtt;
 mod mutate;
 pub(crate) mod notation;
 mod s2;

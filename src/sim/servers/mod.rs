@@ -15,7 +15,7 @@
 //! - durable consumers stay, also where their streams are in memory;
 //! - when streams are empty and their ids have expired, no replica holds either, in memory or on disk.
 //!
-//! Clustered NATS Streaming has runs of its own (`channels`), since a node has no JetStream. A server with an older binary is
+//! Clustered NATS Streaming has runs of its own (`channels`), since a node has no JetStream; so has MQTT (`devices`). A server with an older binary is
 //! imitated by the version that it tells; `tools/upgrade.py` takes the real one.
 //!
 //! `broken` shows that the checks notice a broken rule of the meta layer.
@@ -27,6 +27,7 @@ mod broken;
 mod channels;
 mod checks;
 mod client;
+mod devices;
 mod journal;
 mod load;
 mod network;
@@ -179,6 +180,24 @@ fn nats_streaming() {
         world.found_streaming();
         world.take(&[FAULTS, steps![roll_out, replace_disk, lead_with_wrong_clock], restores, restores].concat(), 3);
         world.check_channels();
+    }
+}
+
+#[test]
+fn mqtt() {
+    let own: &[Step] = &[
+        ("step_down", devices::step_down),
+        ("isolate_for_long", devices::isolate_for_long),
+        ("start_clean_behind_a_cut", devices::start_clean_behind_a_cut),
+    ];
+    for seed in seeds(6) {
+        let mut world = World::new(seed);
+        world.found(Routes::ToAll);
+        world.is_paused = true;
+        world.start_devices();
+        world.take(&[FAULTS, steps![roll_out, replace_disk], own].concat(), 5);
+        world.run_for(5 * SECOND);
+        world.check_devices();
     }
 }
 

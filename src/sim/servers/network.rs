@@ -15,6 +15,7 @@ pub(super) enum Event {
     Arrival(Socket),
     Topology,
     Worker(usize),
+    Device(usize),
     Publisher,
     Witness,
 }
@@ -28,6 +29,7 @@ pub(super) struct Socket(usize);
 pub(super) enum Owner {
     Shard { server: usize, shard: usize, slot: ConnSlot },
     Worker(usize),
+    Device(usize),
     Publisher,
     Nobody,
 }

@@ -14,6 +14,7 @@ use crate::base::work::{TURN_MAX, WorkMeter};
 use crate::config::Options;
 use crate::server::persistence::start::{Protocols, assemble};
 use crate::server::{jetstream_options, server_info};
+use crate::shard::connection::secure::{Arrival, Greeting};
 use crate::shard::io::{Io, Recv, Sent};
 use crate::shard::links::siblings;
 use crate::shard::slots::ConnSlot;
@@ -256,10 +257,18 @@ impl Server {
 
     /// Connects a client.
     pub(super) fn accept(&mut self, network: &mut Network, socket: Socket) {
+        self.open(network, socket, Arrival::of(Greeting::Open));
+    }
+
+    pub(super) fn accept_mqtt(&mut self, network: &mut Network, socket: Socket) {
+        self.open(network, socket, Arrival { is_mqtt: true, ..Arrival::of(Greeting::Open) });
+    }
+
+    fn open(&mut self, network: &mut Network, socket: Socket, arrival: Arrival) {
         let shard = network.rng.usize(self.shards());
         self.order(network, shard, |shard, host| {
             host.insert(shard.next_slot(), socket);
-            shard.accept(host, ADDRESS);
+            shard.open(host, ADDRESS, arrival);
         });
     }
 

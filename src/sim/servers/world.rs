@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::channels::Publisher;
 use super::client::{Client, Reply};
+use super::devices::Device;
 use super::journal::{self, Journal};
 use super::load::{Scene, Worker};
 use super::network::{Event, Network, Owner};
@@ -40,6 +41,7 @@ pub(super) struct World {
     pub(super) version: ClusterVersion,
     pub(super) publisher: Publisher,
     pub(super) witness: Option<Witness>,
+    pub(super) devices: Vec<Device>,
     topology: Topology,
     workers: Vec<Worker>,
 }
@@ -62,6 +64,7 @@ impl World {
             version: ClusterVersion::LATEST,
             publisher: Publisher::default(),
             witness: None,
+            devices: Vec::new(),
             topology: Topology::default(),
             workers: (0..WORKERS).map(|_| Worker::default()).collect(),
         }
@@ -109,9 +112,11 @@ impl World {
             Event::Arrival(socket) => match network.arrive(socket) {
                 Owner::Shard { server, shard, slot } => servers[server].socket_is_ready(network, shard, slot),
                 Owner::Worker(index) => work(index, network, servers),
+                Owner::Device(index) => self.devices[index].act(network, servers),
                 Owner::Publisher => self.publisher.act(network, servers),
                 Owner::Nobody => {}
             },
+            Event::Device(index) => self.devices[index].act(network, servers),
             Event::Publisher => self.publisher.act(network, servers),
             Event::Witness => self.witness.iter_mut().for_each(|witness| witness.act(network)),
             Event::Worker(index) => work(index, network, servers),
