@@ -10,6 +10,7 @@ mod cluster;
 mod harness;
 mod jetstream;
 mod messaging;
+mod mqtt;
 mod operation;
 mod storage;
 mod streaming;

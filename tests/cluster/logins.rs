@@ -17,7 +17,8 @@ use crate::support::tls::{Authority, TlsStream, clear_line};
 use crate::support::{TIMEOUT, free_port, jwt, side_by_side, wait_until};
 
 const MAP: &str = "verify_and_map: true";
-const LISTENERS: [&str; 4] = ["client", "websocket", "leafnode", "leafnode-websocket"];
+/// The last two are there if the file says `%mqtt%` for a port.
+const LISTENERS: [&str; 6] = ["client", "websocket", "leafnode", "leafnode-websocket", "mqtt", "mqtt-websocket"];
 
 /// The account of each login that is connected, by `listener/certificate/proof`.
 type Verdicts = BTreeMap<String, String>;
@@ -42,7 +43,8 @@ struct Credentials {
 /// A server with all listeners.
 struct Host<'a> {
     site: Site,
-    leafnode_port: u16,
+    /// For leafnodes, and for MQTT.
+    ports: [u16; 2],
     credentials: &'a Credentials,
 }
 
@@ -122,7 +124,8 @@ impl Credentials {
         ]
     }
 
-    fn text(&self, Setup(keys, leafnodes, more): Setup<'_>, leafnode_port: u16) -> String {
+    fn text(&self, Setup(keys, leafnodes, more): Setup<'_>, [leafnode_port, mqtt_port]: [u16; 2]) -> String {
+        let more = more.replace("%mqtt%", &format!("\"127.0.0.1:{mqtt_port}\""));
         let [of_clients, of_websocket, of_leafnodes] = keys.map(|keys| tls(&self.authority, "server", keys));
         format!(
             "allow_non_tls: true\n{of_clients}websocket {{ listen: \"127.0.0.1:-1\"\n{of_websocket} }}\n\
@@ -131,8 +134,8 @@ impl Credentials {
     }
 
     fn start(&self, kind: Kind, setup: Setup<'_>) -> Host<'_> {
-        let leafnode_port = free_port();
-        Host { site: Site::start(kind, &self.text(setup, leafnode_port)), leafnode_port, credentials: self }
+        let ports = [free_port(), free_port()];
+        Host { site: Site::start(kind, &self.text(setup, ports)), ports, credentials: self }
     }
 
     fn verdicts(&self, kind: Kind, setup: Setup<'_>) -> Verdicts {
@@ -166,9 +169,11 @@ impl Credentials {
 
 impl Host<'_> {
     /// The verdicts, and the connections that got in.
-    fn try_all(&self, Setup(keys, ..): Setup<'_>) -> (Verdicts, Vec<Box<dyn Stream>>) {
+    fn try_all(&self, Setup(keys, _, more): Setup<'_>) -> (Verdicts, Vec<Box<dyn Stream>>) {
         let (proofs, mut admitted) = (self.credentials.proofs(), BTreeMap::new());
-        for (listener, keys) in LISTENERS.into_iter().zip([keys[0], keys[1], keys[2], keys[1]]) {
+        let of_mqtt = more.contains("%mqtt%").then(|| [if more.contains(MAP) { MAP } else { "" }, keys[1]]);
+        let keys = [keys[0], keys[1], keys[2], keys[1]].into_iter().chain(of_mqtt.into_iter().flatten());
+        for (listener, keys) in LISTENERS.into_iter().zip(keys) {
             // A certificate is presented only where one is asked for.
             for certificate in
                 [None, Some("client"), Some("server")].into_iter().take(if keys.is_empty() { 1 } else { 3 })
@@ -189,17 +194,23 @@ impl Host<'_> {
         let (server, is_websocket) = (&self.site.server, listener.ends_with("websocket"));
         let address = match listener {
             "client" => server.addr(),
-            "leafnode" => SocketAddr::from(([127, 0, 0, 1], self.leafnode_port)),
+            "leafnode" => SocketAddr::from(([127, 0, 0, 1], self.ports[0])),
+            "mqtt" => SocketAddr::from(([127, 0, 0, 1], self.ports[1])),
             _ => server.websocket_addr(),
         };
         let mut socket = TcpStream::connect(address).expect("the port accepts");
-        let mut info = if is_websocket { String::new() } else { clear_line(&mut socket).expect("INFO comes first") };
+        let is_mqtt = listener.starts_with("mqtt");
+        let mut info =
+            if is_websocket || is_mqtt { String::new() } else { clear_line(&mut socket).expect("INFO comes first") };
         let mut stream: Box<dyn Stream> = match (listener, certificate) {
             ("client", None) => Box::new(socket),
             _ => Box::new(
                 TlsStream::over(socket, &self.credentials.authority.client_config(certificate)).ok()?.into_stream(),
             ),
         };
+        if is_mqtt {
+            return log_in_by_mqtt(&mut stream, is_websocket, &connect).map(|()| stream);
+        }
         if is_websocket {
             stream.write_all(upgrade(if listener == "websocket" { "/" } else { "/leafnode" }).as_bytes()).ok()?;
             read_through(&mut stream, "INFO")?;
@@ -221,9 +232,33 @@ impl Host<'_> {
     fn connected(&self) -> Verdicts {
         let lists = [("/connz?auth=1", "connections"), ("/leafz", "leafs")];
         let lists = lists.map(|(path, list)| self.site.server.get_json(path)[list].take());
-        let verdict = |it: &Value| Some((it["name"].as_str()?.into(), it["account"].as_str().unwrap_or("$G").into()));
+        let verdict = |it: &Value| {
+            let name = it["name"].as_str().or(it["mqtt_client"].as_str())?;
+            Some((name.into(), it["account"].as_str().unwrap_or("$G").into()))
+        };
         lists.iter().filter_map(Value::as_array).flatten().filter_map(verdict).collect()
     }
+}
+
+/// Sends as much of a CONNECT as MQTT has room for. `None` if it is refused.
+fn log_in_by_mqtt(stream: &mut impl Stream, is_websocket: bool, connect: &Value) -> Option<()> {
+    let password = ["pass", "auth_token", "jwt"].into_iter().find_map(|name| connect[name].as_str());
+    let user = connect["user"].as_str().or(password.map(|_| "anybody"));
+    let flags = 0x02 | user.map_or(0, |_| 0x80) | password.map_or(0, |_| 0x40);
+    let texts = [connect["name"].as_str(), user, password].into_iter().flatten();
+    let mut body = [&b"\x00\x04MQTT\x04"[..], &[flags, 0, 0]].concat();
+    texts.for_each(|text| body.extend([&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()));
+    let mut packet = vec![0x10];
+    prost::encode_length_delimiter(body.len(), &mut packet).expect("a vector grows");
+    packet.extend(body);
+    if is_websocket {
+        stream.write_all(upgrade("/mqtt").as_bytes()).ok()?;
+        read_through(stream, "\r\n\r\n")?;
+        packet =
+            packet.chunks(100).flat_map(|part| [&[0x82, 0x80 | part.len() as u8, 0, 0, 0, 0], part].concat()).collect();
+    }
+    stream.write_all(&packet).ok()?;
+    read_through(stream, "\x20\x02\x00\x00").map(drop)
 }
 
 /// The request that opens a WebSocket.
@@ -253,8 +288,13 @@ fn verdicts_are_those_of_the_reference() {
     let credentials = Credentials::new();
     let (accounts, operator) = (&credentials.accounts(), &credentials.operator);
     let guests = format!("{accounts}no_auth_user: guest");
-    let mqtt = tls(&credentials.authority, "server", MAP);
-    let mqtt = format!("{accounts}jetstream {{ store_dir: store }}\nmqtt {{ listen: \"127.0.0.1:-1\"\n{mqtt} }}");
+    let mqtt = |tls_keys, keys: &str, users: &str| {
+        let (tls, users) =
+            (tls(&credentials.authority, "server", tls_keys), users.replace("{ users", "{ jetstream: on, users"));
+        format!("{users}\njetstream {{ store_dir: store }}\nmqtt {{ listen: %mqtt%\n{tls}{keys} }}")
+    };
+    let (mqtt_maps, mqtt_guests) = (mqtt(MAP, "", accounts), mqtt("", "no_auth_user: guest", accounts));
+    let mqtt_token = mqtt("", "authorization { token: x }", "authorization { user: plain, password: x }");
     let own = r#"authorization { users: [{user: "client@example.org", account: WEB}, {user: plain, password: x}] }"#;
     let signed = operator.text(&[(&operator.account, operator.account(&json!({})))], "");
     let callout = |keys: &str| {
@@ -284,7 +324,9 @@ fn verdicts_are_those_of_the_reference() {
         ("leafnodes map", Setup(["", "", MAP], "", accounts)),
         ("leafnodes map, websocket verifies", Setup(["", "verify: true", MAP], "", accounts)),
         ("leafnodes map their own users", Setup(["", "", MAP], own, accounts)),
-        ("mqtt maps", Setup(["", "", ""], own, &mqtt)),
+        ("mqtt maps", Setup(["", "", ""], own, &mqtt_maps)),
+        ("mqtt has guests", Setup(["", "", ""], "", &mqtt_guests)),
+        ("mqtt has a token", Setup(["", "", ""], "", &mqtt_token)),
         ("one user", Setup([MAP, "", ""], "", "authorization { user: plain, password: x }")),
         ("token", Setup(["", "", ""], "", "authorization { token: x }")),
         ("operator", Setup([MAP, "", ""], "", &signed)),
@@ -335,7 +377,7 @@ fn a_reload_keeps_only_those_who_would_get_in_again() {
         let (old, new, survivor) = changes[name];
         let host = credentials.start(Leat(2), old);
         let (before, _connections) = host.try_all(old);
-        host.site.reload(&credentials.text(new, host.leafnode_port));
+        host.site.reload(&credentials.text(new, host.ports));
         let allowed = credentials.verdicts(Reference, new);
         wait_until("the others are closed", TIMEOUT, || beyond(&host.connected(), &allowed).is_empty());
         assert!(host.connected().contains_key(survivor));

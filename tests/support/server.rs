@@ -230,6 +230,7 @@ impl ServerBuilder {
             addr: unknown_addr(),
             monitor_addr: None,
             websocket_addr: None,
+            mqtt_addr: None,
             companions: Vec::new(),
             proxy: None,
         };
@@ -338,6 +339,7 @@ pub(crate) struct Server {
     addr: SocketAddr,
     monitor_addr: Option<SocketAddr>,
     websocket_addr: Option<SocketAddr>,
+    mqtt_addr: Option<SocketAddr>,
     /// The other servers of the cluster that `LEAT_TEST_REPLICAS` asks for, and the proxy before this one.
     companions: Vec<Server>,
     proxy: Option<Proxy>,
@@ -392,6 +394,10 @@ impl Server {
     /// The address of the WebSocket port.
     pub(crate) fn websocket_addr(&self) -> SocketAddr {
         self.websocket_addr.expect("this server was started without a WebSocket port")
+    }
+
+    pub(crate) fn mqtt_addr(&self) -> SocketAddr {
+        self.mqtt_addr.expect("this server was started without a port for MQTT")
     }
 
     /// The URL of the monitoring port.
@@ -618,6 +624,7 @@ impl Server {
         self.addr = addr_in(&ports["nats"]).unwrap_or_else(unknown_addr);
         self.monitor_addr = addr_in(&ports["monitoring"]);
         self.websocket_addr = addr_in(&ports["websocket"]);
+        self.mqtt_addr = addr_in(&ports["mqtt"]);
         if let Some(cluster_id) = self.settings.streaming.clone() {
             self.await_streaming(&cluster_id);
         }

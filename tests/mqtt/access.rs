@@ -1,0 +1,75 @@
+//! Logins, permissions and accounts.
+
+use serde_json::json;
+
+use super::device::{Hello, PUBACK, QOS1, RETAIN};
+use super::{start_with, text_of};
+use crate::support::config::Config;
+use crate::support::jwt::World;
+
+const ACCOUNTS: &str = r#"accounts {
+  A { jetstream: enabled, users: [
+    {user: all, password: x}
+    {user: nats, password: x, allowed_connection_types: [STANDARD]}
+    {user: few, password: x, permissions: {publish: {deny: "secret.>"}, subscribe: {deny: "secret.>"}}}
+  ] }
+  B { jetstream: enabled, users: [{user: other, password: x}] }
+  SYS { users: [{user: sys, password: x}] }
+}
+system_account: SYS"#;
+
+#[test]
+fn a_password_may_be_a_token_or_a_jwt_and_wrong_ones_are_refused() {
+    let (_config, server) = start_with("", ACCOUNTS);
+    let code = |server, login| Hello { login, ..Hello::clean("d") }.attempt(server).connack[1];
+    let logins = [Some(("all", "x")), Some(("all", "y")), Some(("nats", "x")), Some(("sys", "x")), None];
+    assert_eq!(logins.map(|login| code(&server, login)), [0, 5, 5, 5, 5]);
+    let (_config, server) = start_with("authorization { token: own }", "authorization { token: general }");
+    assert_eq!(["own", "general"].map(|token| code(&server, Some(("anybody", token)))), [0, 5]);
+    let operator = World::new();
+    let accounts = [(&operator.account, operator.account(&json!({})))];
+    let config = Config::new(&operator.text(&accounts, "mqtt { listen: \"127.0.0.1:-1\" }"));
+    let (server, jwts) =
+        (config.server().start(), [true, false].map(|it| operator.user_jwt(&json!({"bearer_token": it}))));
+    assert_eq!(jwts.each_ref().map(|jwt| code(&server, Some(("anybody", jwt)))), [0, 5]);
+}
+
+#[test]
+fn permissions_hold_for_publishes_queues_retained_messages_and_wills() {
+    let (_config, server) = start_with("", ACCOUNTS);
+    let (mut owner, mut publisher) =
+        (Hello::persistent("s").of("all").connect(&server), Hello::clean("p").of("all").connect(&server));
+    owner.subscribe("#", 1);
+    owner.disconnect();
+    ["secret/a", "open"].into_iter().for_each(|topic| publisher.publish(QOS1 | RETAIN, topic, "x"));
+    assert!(!Hello::persistent("s").of("other").connect(&server).is_resumed());
+    let mut few = Hello::persistent("s").of("few").v5(&[0x11, 0, 0, 1, 0]).connect(&server);
+    assert_eq!(few.receive(), "2 open x");
+    assert_eq!(few.subscribe_with("secret/a", 0, b""), 0x87);
+    assert_eq!(few.subscribe_with("$share/g/#", 1, b""), 0x87);
+    few.subscribe("#", 1);
+    assert_eq!(few.receive(), "3 open x");
+    for topic in ["secret/b", "$JS/API/STREAM/DELETE/$MQTT", "$MQTT/pub/secret/b", "$SYS/REQ/USER/INFO"] {
+        few.send_publish(QOS1, topic, 1, b"", "");
+        assert_eq!(few.expect(PUBACK), [0, 1, 0x87], "{topic}");
+    }
+    let will = Some((&b""[..], "secret/will", "gone"));
+    assert_eq!(Hello { will, ..Hello::clean("w").of("few") }.attempt(&server).connack, [0, 5]);
+    let mut nats = server.user("few");
+    nats.publish("$MQTT.pub.secret.b", "x");
+    nats.expect("-ERR 'Permissions Violation for Publish to \"$MQTT.pub.secret.b\"'\r\n");
+}
+
+#[test]
+fn a_reload_takes_rights_and_users_away_and_keeps_the_others_connected() {
+    let (config, server) = start_with("", ACCOUNTS);
+    let [mut all, mut few, mut other] =
+        ["all", "few", "other"].map(|user| Hello::persistent(user).of(user).v5(b"").connect(&server));
+    few.subscribe("#", 1);
+    let changed = ACCOUNTS.replace("user: other", "user: another").replace("secret.>", "closed.>");
+    config.reload(&server, &text_of("max_ack_pending: 5", &changed));
+    assert_eq!(other.farewell(), Some(0x87));
+    ["closed/a", "secret/a"].into_iter().for_each(|topic| all.publish(QOS1, topic, "x"));
+    assert_eq!(few.receive(), "2 secret/a x");
+    assert_eq!(server.get_json("/varz")["mqtt"]["max_ack_pending"], 5);
+}

@@ -1,0 +1,107 @@
+//! Sessions in a cluster of three.
+
+use serde_json::json;
+
+use super::device::{Device, Hello, PUBACK, PUBCOMP, PUBREC, PUBREL, QOS1, QOS2, RETAIN};
+use crate::support::cluster::Cluster;
+use crate::support::{TIMEOUT, free_port, wait_until};
+
+pub(super) const STREAM: &str = "$MQTT";
+
+/// Its servers keep their ports for MQTT when they are started again.
+pub(super) fn start_with(keys: &str) -> Cluster {
+    Cluster::start_with(&[2, 1, 2], |_, settings| {
+        settings.top += &format!("\nmqtt {{ listen: \"127.0.0.1:{}\"\n{keys} }}", free_port());
+    })
+}
+
+/// Takes so many messages at QoS 2, with all their steps. None may be published twice on one connection.
+fn receive_exactly_once(device: &mut Device, count: usize) -> Vec<String> {
+    let (mut payloads, mut open) = (Vec::new(), std::collections::BTreeSet::new());
+    while payloads.len() < count || !open.is_empty() {
+        let (first, body) = device.next_packet().expect("the connection outlasts the election");
+        if first == PUBREL {
+            open.remove(&body[..2]);
+            device.send(PUBCOMP, &body[..2]);
+        } else {
+            let message = device.parse_publish(first, &body);
+            open.insert(message.id.to_be_bytes().to_vec());
+            device.ack(PUBREC, message.id);
+            payloads.push(message.payload);
+        }
+    }
+    payloads
+}
+
+#[test]
+fn connections_outlast_the_death_of_the_leader_and_get_each_message_once() {
+    const COUNT: u16 = 3000;
+    let mut cluster = start_with("");
+    let (mut publisher, mut subscriber) =
+        (Hello::clean("p").connect(&cluster[0]), Hello::persistent("s").connect(&cluster[1]));
+    subscriber.subscribe("a", 2);
+    cluster.await_current(STREAM);
+    cluster.make_leader(STREAM, 2);
+    std::thread::scope(|scope| {
+        let received = scope.spawn(|| receive_exactly_once(&mut subscriber, COUNT.into()));
+        for first in (1..=COUNT).step_by(500) {
+            (first..first + 500).for_each(|id| publisher.send_publish(QOS2, "a", id, b"", &id.to_string()));
+            match first {
+                1001 => cluster.kill(2),
+                2001 => _ = cluster.caller(0).request(&format!("STREAM.LEADER.STEPDOWN.{STREAM}"), &json!({})),
+                _ => {}
+            }
+            (first..first + 500).for_each(|id| publisher.expect_ack(PUBREC, id));
+        }
+        assert_eq!(received.join().unwrap(), Vec::from_iter((1..=COUNT).map(|id| id.to_string())));
+    });
+}
+
+#[test]
+fn a_session_follows_its_client_and_outlasts_more_replicas_and_the_loss_of_its_server() {
+    let mut cluster = start_with("stream_replicas: 1");
+    let mut former = Hello::persistent("s").connect(&cluster[0]);
+    former.subscribe("a", 1);
+    Hello::clean("p").connect(&cluster[2]).publish(QOS1 | RETAIN, "a", "1");
+    assert_eq!(former.next_publish().payload, "1");
+    let (first, mut caller) = (cluster.await_leader(STREAM), cluster.caller(0));
+    let mut config = caller.expect(&format!("STREAM.INFO.{STREAM}"), &json!({}))["config"].take();
+    config["num_replicas"] = 3.into();
+    caller.expect(&format!("STREAM.UPDATE.{STREAM}"), &config);
+    wait_until("it has three replicas", TIMEOUT, || {
+        let info = caller.request(&format!("STREAM.INFO.{STREAM}"), &json!({}));
+        info["cluster"]["replicas"]
+            .as_array()
+            .is_some_and(|all| all.iter().filter(|it| it["current"] == true).count() == 2)
+    });
+    let mut next = Hello::persistent("s").connect(&cluster[1]);
+    assert_eq!((former.farewell(), next.next_publish().flags), (None, 10));
+    cluster.kill(first);
+    let mut last = Hello::persistent("s").connect(&cluster[cluster.others(first)[0]]);
+    assert_eq!(last.receive(), "10 a 1");
+    last.subscribe("a", 0);
+    assert_eq!(last.receive(), "1 a 1");
+}
+
+#[test]
+fn clean_sessions_connect_and_talk_without_a_majority_and_nothing_is_acknowledged() {
+    let mut cluster = start_with("");
+    Hello::persistent("s").connect(&cluster[0]).subscribe("a", 1);
+    cluster.await_current(STREAM);
+    [1, 2].into_iter().for_each(|number| cluster.kill(number));
+    let [mut publisher, mut subscriber, mut waiting] =
+        ["p", "other", "w"].map(|id| Hello::clean(id).connect(&cluster[0]));
+    subscriber.subscribe("a", 0);
+    waiting.send_publish(QOS1, "a", 1, b"", "stored");
+    waiting.send(0xC0, b"");
+    waiting.expect(0xD0);
+    publisher.publish(0, "a", "live");
+    assert_eq!(subscriber.receive(), "0 a live");
+    wait_until("health has a warning", TIMEOUT, || {
+        cluster[0].get("/healthz").body.contains("is not served by its stream")
+    });
+    cluster.restart(1);
+    waiting.expect_ack(PUBACK, 1);
+    assert_eq!(subscriber.receive(), "0 a stored");
+    assert!(Hello::persistent("s").connect(&cluster[1]).receive().ends_with(" a stored"));
+}
