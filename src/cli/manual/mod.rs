@@ -16,6 +16,7 @@ macro_rules! pages {
                      [leafnodes]: crate::cli::manual::leafnodes\n[logins]: crate::cli::manual::logins\n\
                      [migrate]: crate::cli::manual::migrate\n[mirrors]: crate::cli::manual::mirrors\n\
                      [monitoring]: crate::cli::manual::monitoring\n[moving]: crate::cli::manual::moving\n\
+                     [mqtt]: crate::cli::manual::mqtt\n\
                      [operating]: crate::cli::manual::operating\n[recovery]: crate::cli::manual::recovery\n\
                      [replication]: crate::cli::manual::replication\n[rolling]: crate::cli::manual::rolling\n\
                      [scaling]: crate::cli::manual::scaling\n[securing]: crate::cli::manual::securing\n\
@@ -112,6 +113,8 @@ pages! {
         tracing
         /// NATS Streaming: what survives a crash, settings, clustering
         streaming
+        /// MQTT: sessions, topics as subjects, settings, limits
+        mqtt
         /// inspecting a stopped store; disks, space, formats
         store
     }

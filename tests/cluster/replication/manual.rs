@@ -26,7 +26,7 @@ fn blocks(page: &'static str, language: &str) -> impl Iterator<Item = &'static s
 
 /// Runs the commands of a page, which must print the last line that it shows. Returns all that they print.
 fn run(page: &'static str) -> String {
-    let ports = ["4221", "4222", "4223", "6221", "6222", "6223", "8221", "8222", "8223"];
+    let ports = ["1883", "4221", "4222", "4223", "6221", "6222", "6223", "8221", "8222", "8223"];
     let free = ports.map(|_| free_port().to_string());
     let commands: String = blocks(page, "sh").collect();
     let commands = commands.split_inclusive(|character: char| !character.is_ascii_digit()).map(|word| {
@@ -56,6 +56,12 @@ fn run(page: &'static str) -> String {
 #[test]
 fn a_first_stream_consumer_and_bucket_work() {
     run(include_str!("../../../src/cli/manual/start.md"));
+}
+
+#[test]
+fn a_session_of_mqtt_gets_what_it_has_missed() {
+    require::program("mosquitto_sub");
+    run(include_str!("../../../src/cli/manual/mqtt.md"));
 }
 
 #[test]
