@@ -19,6 +19,7 @@ mod program;
 mod report;
 mod restart;
 pub(crate) mod results;
+mod schedule;
 mod stan;
 mod sys;
 mod tls;

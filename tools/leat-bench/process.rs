@@ -13,7 +13,7 @@ use tokio::net::TcpSocket;
 
 use crate::failure::{Failure, Outcome};
 use crate::sys;
-use crate::units::ServerUrl;
+use crate::units::{CpuList, ServerUrl};
 
 /// Longest wait for the server to listen, or to end.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -205,4 +205,17 @@ pub(crate) fn reserve_port() -> Outcome<TcpSocket> {
     socket.bind(([127, 0, 0, 1], 0).into())?;
     socket.set_reuseaddr(true)?;
     Ok(socket)
+}
+
+/// Pins this thread, and returns the CPU for the servers: another one, if there is any.
+pub(crate) fn pin_load(cpus: Option<&CpuList>) -> Outcome<usize> {
+    let allowed = sys::allowed_cpus();
+    let &first = allowed.first().ok_or_else(|| Failure::new("cannot find out which CPUs may be used"))?;
+    let load = cpus.map_or_else(|| vec![*allowed.get(1).unwrap_or(&first)], |cpus| cpus.0.clone());
+    sys::pin(&load).map_err(Failure::during("cannot pin the load"))?;
+    let free = allowed.into_iter().find(|cpu| !load.contains(cpu));
+    if free.is_none() {
+        eprintln!("leat-bench: the server shares its CPU with the load, which adds to all times");
+    }
+    Ok(free.unwrap_or(first))
 }

@@ -4,6 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+const SCALE_MAX: f64 = 100.0;
+
 /// Where a server listens and how to log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServerUrl {
@@ -159,6 +161,12 @@ pub(crate) fn number(text: &str) -> Result<u64, String> {
         Ok(value) if value >= 0.0 && value * factor < 1e18 => Ok((value * factor).round() as u64),
         _ => Err(format!("`{text}` is not a number")),
     }
+}
+
+/// A factor for the size of some work.
+pub(crate) fn scale(text: &str) -> Result<f64, String> {
+    let scale = text.parse().ok().filter(|scale| *scale > 0.0 && *scale <= SCALE_MAX);
+    scale.ok_or_else(|| format!("expected a number above 0 and up to {SCALE_MAX}"))
 }
 
 /// A set of CPUs: `1`, `2,3`, `0-3`.

@@ -7,8 +7,6 @@ use clap::{Args, ValueEnum};
 
 use crate::units;
 
-const SCALE_MAX: f64 = 100.0;
-
 /// The options of `aged`. Of the common ones it takes `--pin`, `--json` and `--quiet`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Aged {
@@ -25,7 +23,7 @@ pub(crate) struct Aged {
     #[arg(long, value_name = "FILE")]
     pub(crate) peer: Option<PathBuf>,
     /// Multiplies the number of messages in each store
-    #[arg(long, default_value = "1", value_parser = scale, value_name = "X")]
+    #[arg(long, default_value = "1", value_parser = units::scale, value_name = "X")]
     pub(crate) scale: f64,
     /// How long a server must do nothing before its background work counts as done
     #[arg(long, default_value = "2s", value_parser = units::duration, value_name = "TIME")]
@@ -64,9 +62,4 @@ impl Aged {
         let all = Scenario::value_variants().iter().copied();
         all.filter(|scenario| self.scenarios.is_empty() || self.scenarios.contains(scenario))
     }
-}
-
-fn scale(text: &str) -> Result<f64, String> {
-    let scale = text.parse().ok().filter(|scale| *scale > 0.0 && *scale <= SCALE_MAX);
-    scale.ok_or_else(|| format!("expected a number above 0 and up to {SCALE_MAX}"))
 }

@@ -14,9 +14,8 @@ use self::trial::Trial;
 use crate::args::Options;
 use crate::connection::{runtime, unless_interrupted};
 use crate::failure::{Failure, Outcome};
-use crate::process::{Installation, name_of};
+use crate::process::{Installation, name_of, pin_load};
 use crate::results::table::{Row, Table};
-use crate::sys;
 
 /// Runs the command and prints its table.
 pub(crate) fn run(options: &Options, aged: &Aged) -> Outcome<()> {
@@ -26,7 +25,7 @@ pub(crate) fn run(options: &Options, aged: &Aged) -> Outcome<()> {
     let mut servers = vec![(aged.binary.as_path(), aged.binary_args.as_deref())];
     servers.extend(aged.peer.as_deref().map(|peer| (peer, None)));
     let names = servers.iter().map(|(binary, _)| name_of(binary)).collect::<Outcome<Vec<_>>>()?;
-    let cpu = pin_load(options)?;
+    let cpu = pin_load(options.pin.as_ref())?;
     let runtime = runtime()?;
     let mut table = Table::new(names.clone());
     let outcome = aged.scenarios().try_for_each(|scenario| {
@@ -56,17 +55,4 @@ async fn measure(scenario: Scenario, installation: &Installation, aged: &Aged) -
     let mut trial = Trial::start(installation, aged).await?;
     let outcome = scenarios::run(scenario, &mut trial).await;
     trial.finish(outcome)
-}
-
-/// Pins this thread, and returns the CPU for the servers: another one, if there is any.
-fn pin_load(options: &Options) -> Outcome<usize> {
-    let allowed = sys::allowed_cpus();
-    let &first = allowed.first().ok_or_else(|| Failure::new("cannot find out which CPUs may be used"))?;
-    let load = options.pin.as_ref().map_or_else(|| vec![*allowed.get(1).unwrap_or(&first)], |cpus| cpus.0.clone());
-    sys::pin(&load).map_err(Failure::during("cannot pin the load"))?;
-    let free = allowed.into_iter().find(|cpu| !load.contains(cpu));
-    if free.is_none() {
-        eprintln!("leat-bench: the server shares its CPU with the load, which adds to all times");
-    }
-    Ok(free.unwrap_or(first))
 }

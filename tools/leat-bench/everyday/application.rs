@@ -11,12 +11,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::args::Workload;
 use super::assets::{self, BUCKET, DEVICES, KEYS, Request, SERVICES, VALUE_BYTES, WATCHED_KEYS, WATCHERS, WORKERS};
-use super::schedule::Schedule;
 use crate::cluster::{Cluster, SERVERS};
 use crate::connection::{Connection, Inbox, Message, TIMEOUT};
 use crate::failure::{Failure, Outcome};
 use crate::load::block::{payload, read_stamp, write_stamp};
 use crate::load::roles::latency_histogram;
+use crate::schedule::Schedule;
 use crate::sys::now_ns;
 
 const JOB_BYTES: usize = 1024;

@@ -5,7 +5,6 @@
 mod application;
 pub(crate) mod args;
 mod assets;
-mod schedule;
 
 use std::time::Duration;
 

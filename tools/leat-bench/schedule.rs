@@ -10,7 +10,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::sys;
 
-pub(super) struct Schedule {
+pub(crate) struct Schedule {
     timer: AsyncFd<File>,
     next_ns: u64,
     interval_ns: u64,
@@ -18,7 +18,7 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// So many operations per second, from now on.
-    pub(super) fn new(rate: u64) -> io::Result<Schedule> {
+    pub(crate) fn new(rate: u64) -> io::Result<Schedule> {
         let interval_ns = 1_000_000_000 / rate;
         let next_ns = sys::now_ns() + interval_ns;
         let timer = sys::periodic_timer(next_ns, interval_ns)?;
@@ -26,7 +26,7 @@ impl Schedule {
     }
 
     /// Waits until the next operation is due, and returns when that was. Nothing is lost if the future is dropped.
-    pub(super) async fn next(&mut self) -> io::Result<u64> {
+    pub(crate) async fn next(&mut self) -> io::Result<u64> {
         while sys::now_ns() < self.next_ns {
             self.timer.async_io(Interest::READABLE, |mut timer| timer.read(&mut [0; 8])).await?;
         }
