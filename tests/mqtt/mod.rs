@@ -4,6 +4,7 @@ mod access;
 mod device;
 mod failover;
 mod libraries;
+mod load;
 mod messages;
 mod neighbours;
 mod sessions;

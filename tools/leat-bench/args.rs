@@ -9,6 +9,7 @@ use crate::aged::args::Aged;
 use crate::everyday::args::{Everyday, Workload};
 use crate::js;
 use crate::js::args::StreamOptions;
+use crate::mqtt::args::Mqtt;
 use crate::report::args::ReportOptions;
 use crate::restart::args::Restart;
 use crate::stan::args::Work;
@@ -286,6 +287,9 @@ pub(crate) enum Mode {
     /// Measure what ordinary applications cost three servers: CPU time and bytes written per operation, and latency, as a
     /// Markdown table. Starts the servers itself; each run has a window of --duration [default: 8s]
     Everyday(Everyday),
+    /// Measure MQTT 3.1.1 on Leat, nats-server and mosquitto: rates, CPU time, latency and memory, as a Markdown table.
+    /// Starts the servers itself; exits with 1 if the first one fails a scenario
+    Mqtt(Mqtt),
     /// A server that does next to nothing, to find the limits of this program
     #[command(hide = true)]
     Sink {
@@ -348,6 +352,7 @@ impl Mode {
             Mode::Aged(_) => "aged",
             Mode::Restart(_) => "restart",
             Mode::Everyday(_) => "everyday",
+            Mode::Mqtt(_) => "mqtt",
             Mode::Sink { .. } => "sink",
         }
     }
@@ -392,6 +397,7 @@ impl Mode {
             | Mode::Verify(_)
             | Mode::Aged(_)
             | Mode::Restart(_)
+            | Mode::Mqtt(_)
             | Mode::Sink { .. } => json!({}),
         }
     }

@@ -12,6 +12,7 @@ mod fleet;
 mod js;
 pub(crate) mod load;
 mod modes;
+mod mqtt;
 mod pinger;
 mod process;
 mod procfs;

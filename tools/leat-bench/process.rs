@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -61,11 +62,22 @@ impl Installation {
     pub(crate) async fn start(&self, args: &[&str]) -> Outcome<(Process, ServerUrl)> {
         // A server that was killed has left its file behind.
         self.ports_files().try_for_each(fs::remove_file)?;
-        let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(&self.binary);
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.args(["-a", "127.0.0.1", "-p", "-1", "-js", "-sd"]).arg(self.store());
-        command.arg("--ports_file_dir").arg(&self.folder).args(args).args(&self.args);
+        command.arg("--ports_file_dir").arg(&self.folder).args(args);
+        self.launch(command, || self.address()).await
+    }
+
+    /// Starts a server that has none of the flags of NATS, and waits until it listens at this address.
+    pub(crate) async fn start_at(&self, address: SocketAddr) -> Outcome<Process> {
+        let (process, _) = self.launch(Command::new(&self.binary), || TcpStream::connect(address).ok()).await?;
+        Ok(process)
+    }
+
+    /// Returns when `find` has a sign that the server listens.
+    async fn launch<T>(&self, mut command: Command, find: impl Fn() -> Option<T>) -> Outcome<(Process, T)> {
+        let log = File::options().create(true).append(true).open(self.log())?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).args(&self.args);
         if let Some(cpu) = self.cpu {
             sys::pin_child(&mut command, cpu);
         }
@@ -74,8 +86,8 @@ impl Installation {
         let mut process = Process(child);
         let begin = Instant::now();
         while begin.elapsed() < TIMEOUT {
-            if let Some(url) = self.address() {
-                return Ok((process, url));
+            if let Some(found) = find() {
+                return Ok((process, found));
             }
             if let Some(status) = process.exit_status() {
                 return Err(self.failure(&format!("the server does not start ({status})")));
@@ -196,7 +208,7 @@ impl Drop for Process {
 /// The program and version of a binary, such as `nats-server v2.15.1`.
 pub(crate) fn name_of(binary: &Path) -> Outcome<String> {
     let version = output_of(binary, "--version")?.replace(':', "");
-    Ok(version.split_ascii_whitespace().take(2).collect::<Vec<_>>().join(" "))
+    Ok(version.split_ascii_whitespace().filter(|word| *word != "version").take(2).collect::<Vec<_>>().join(" "))
 }
 
 /// A socket that is bound without listening, so that nobody takes its port while the server is down.

@@ -14,7 +14,7 @@ use crate::procfs::ProcessProbe;
 use crate::results::progress::Progress;
 use crate::results::report;
 use crate::results::stats::hgrm;
-use crate::{aged, everyday, restart, sys, verify};
+use crate::{aged, everyday, mqtt, restart, sys, verify};
 
 /// Pairs of runs for a comparison unless told otherwise.
 const ROUNDS_COMPARED: usize = 5;
@@ -48,6 +48,9 @@ pub(crate) fn run(cli: &Cli) -> Outcome<Verdict> {
     }
     if let Some(Mode::Everyday(args)) = &cli.mode {
         return everyday::run(&cli.options, args).map(|()| Verdict::Sound);
+    }
+    if let Some(Mode::Mqtt(args)) = &cli.mode {
+        return mqtt::run(&cli.options, args);
     }
     let mut options = cli.options.clone();
     let servers = Servers::find(&mut options)?;
@@ -125,7 +128,8 @@ impl Servers {
     }
 }
 
-fn probe(pids: &[u32], file: Option<&Path>) -> Outcome<Option<ProcessProbe>> {
+/// The processes that `--pid` or `--pid-file` name, if any.
+pub(crate) fn probe(pids: &[u32], file: Option<&Path>) -> Outcome<Option<ProcessProbe>> {
     let pid = match file {
         None if pids.is_empty() => return Ok(None),
         None => return ProcessProbe::new(pids).map(Some),

@@ -1,6 +1,7 @@
 //! Text to values for the command line: sizes, durations, rates, CPU lists and server addresses.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -21,10 +22,32 @@ impl FromStr for ServerUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ServerUrl, String> {
+        ServerUrl::parse(text, "nats", 4222)
+    }
+}
+
+impl ServerUrl {
+    /// The address of a listener for MQTT.
+    pub(crate) fn of_mqtt(text: &str) -> Result<ServerUrl, String> {
+        ServerUrl::parse(text, "mqtt", 1883)
+    }
+
+    /// A port of this machine.
+    pub(crate) fn local(address: SocketAddr) -> ServerUrl {
+        ServerUrl { host: address.ip().to_string(), port: address.port(), login: None }
+    }
+
+    /// Host and port.
+    pub(crate) fn place(&self) -> String {
+        let ServerUrl { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+
+    fn parse(text: &str, protocol: &str, default_port: u16) -> Result<ServerUrl, String> {
         let rest = match text.split_once("://") {
-            Some(("nats", rest)) => rest,
+            Some((scheme, rest)) if scheme == protocol => rest,
             Some((scheme, _)) => {
-                return Err(format!("scheme `{scheme}` is not supported, only nats://"));
+                return Err(format!("scheme `{scheme}` is not supported, only {protocol}://"));
             }
             None => text,
         };
@@ -36,7 +59,7 @@ impl FromStr for ServerUrl {
                 None => (Some((login.to_owned(), None)), place),
             },
         };
-        let (host, port) = split_host_port(place)?;
+        let (host, port) = split_host_port(place, default_port)?;
         if host.is_empty() {
             return Err(format!("no host in `{text}`"));
         }
@@ -44,30 +67,26 @@ impl FromStr for ServerUrl {
     }
 }
 
-fn split_host_port(place: &str) -> Result<(&str, u16), String> {
+fn split_host_port(place: &str, default_port: u16) -> Result<(&str, u16), String> {
     let parse = |port: &str| port.parse().map_err(|_| format!("`{port}` is not a port"));
     if let Some(rest) = place.strip_prefix('[') {
         let (host, tail) = rest.split_once(']').ok_or("missing `]` after an IPv6 address")?;
         return match tail.strip_prefix(':') {
             Some(port) => Ok((host, parse(port)?)),
-            None if tail.is_empty() => Ok((host, 4222)),
+            None if tail.is_empty() => Ok((host, default_port)),
             None => Err(format!("unexpected `{tail}` after the address")),
         };
     }
     match place.split_once(':') {
         Some((host, port)) => Ok((host, parse(port)?)),
-        None => Ok((place, 4222)),
+        None => Ok((place, default_port)),
     }
 }
 
 /// Shows the address without the credentials, since reports get published.
 impl fmt::Display for ServerUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "nats://[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "nats://{}:{}", self.host, self.port)
-        }
+        write!(f, "nats://{}", self.place())
     }
 }
 

@@ -98,6 +98,7 @@ impl Job {
             | Mode::Aged(_)
             | Mode::Restart(_)
             | Mode::Everyday(_)
+            | Mode::Mqtt(_)
             | Mode::Sink { .. } => {
                 return Err(Failure::new(format!("`{}` is not a single piece of work", self.mode.name())));
             }
@@ -199,6 +200,7 @@ pub(crate) fn describe(mode: &Mode, options: &Options) -> String {
         Mode::Aged(_) => "aged".to_owned(),
         Mode::Restart(_) => "restart".to_owned(),
         Mode::Everyday(_) => "everyday".to_owned(),
+        Mode::Mqtt(_) => "mqtt".to_owned(),
         Mode::Sink { .. } => "sink".to_owned(),
     };
     match options.rate {
