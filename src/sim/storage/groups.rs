@@ -796,7 +796,7 @@ fn converted(durability: Durability) -> Cluster {
     (0..3).for_each(|_| _ = store.publish(&now, of, &Inbound { subject: b"s", ..Inbound::default() }));
     loop {
         let (now, Server { store, groups, .. }) = cluster.touch(0);
-        let values = &[(b"key".to_vec(), b"value".to_vec())].into();
+        let values = &[("key", "value")].into_iter().collect();
         if groups.convert(&now, store, (of, GROUP), &[id(1), id(2)], values) {
             break;
         }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::streams::Streams;
-use super::{NotFound, Store};
+use super::{NotFound, Set, Store};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
 use crate::storage::log::{Control, Kind, Pending, StreamId, Urgency};
@@ -16,9 +16,6 @@ const DELETE: u8 = 2;
 const SEVERAL: u8 = 3;
 /// Removes all values whose keys begin with the rest of the record.
 const DELETE_UNDER: u8 = 4;
-
-/// Values by key.
-pub(crate) type Set = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Changes of a set that belong to an entry of a stream: see [`Store::append`].
 #[derive(Debug)]
@@ -56,7 +53,7 @@ impl Store {
     /// A new set of values by key. The protocol finds it again by what it puts in.
     pub fn create_set(&mut self) -> StreamId {
         let of = self.log.new_stream_id();
-        self.key_values.sets.insert(of, BTreeMap::new());
+        self.key_values.sets.insert(of, Set::default());
         of
     }
 
@@ -110,12 +107,12 @@ impl Store {
 
     /// The value of one key.
     pub(crate) fn value(&self, of: StreamId, key: &[u8]) -> Option<&[u8]> {
-        self.key_values.set(&self.streams, of)?.get(key).map(Vec::as_slice)
+        self.key_values.set(&self.streams, of)?.get(key)
     }
 
     /// The values of a set, in order of their keys.
     pub(crate) fn values(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.key_values.set(&self.streams, of).into_iter().flatten().map(|(key, value)| (&key[..], &value[..]))
+        self.key_values.set(&self.streams, of).into_iter().flat_map(Set::iter)
     }
 
     /// Those of them whose keys begin with `prefix`, which is left out.
@@ -124,9 +121,8 @@ impl Store {
         of: StreamId,
         prefix: [u8; N],
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let values =
-            self.key_values.set(&self.streams, of).into_iter().flat_map(move |set| set.range(prefix.to_vec()..));
-        values.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, &value[..])))
+        let values = self.key_values.set(&self.streams, of).into_iter().flat_map(move |set| set.iter_from(&prefix));
+        values.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, value)))
     }
 
     /// The same for those in which the rest of the key comes after `after`.
@@ -136,8 +132,8 @@ impl Store {
         prefix: [u8; N],
         after: &[u8],
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let values = self.key_values.set(&self.streams, of).map(|set| set.range([&prefix, after, &[0]].concat()..));
-        values.into_iter().flatten().map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, &value[..])))
+        let values = self.key_values.set(&self.streams, of).map(|set| set.iter_from(&[&prefix, after, &[0]].concat()));
+        values.into_iter().flatten().map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, value)))
     }
 }
 
@@ -162,17 +158,14 @@ impl KeyValues {
     }
 
     pub(super) fn snapshot(&self, of: StreamId, out: &mut Vec<u8>) {
-        for (key, value) in self.sets.get(&of).into_iter().flatten() {
-            varint::put_bytes(out, key);
-            varint::put_bytes(out, value);
-        }
+        self.sets.get(&of).into_iter().for_each(|set| set.encode(out));
     }
 
     pub(super) fn restore(&mut self, of: StreamId, snapshot: &[u8]) -> Option<()> {
         let set = self.sets.entry(of).or_default();
         let mut reader = varint::Reader::new(snapshot);
         while let Ok(key) = reader.bytes() {
-            set.insert(key.to_vec(), reader.bytes().ok()?.to_vec());
+            set.insert(key, reader.bytes().ok()?);
         }
         Some(())
     }
@@ -199,7 +192,7 @@ pub(super) fn apply(set: &mut Set, record: &[u8], changed: &mut dyn FnMut(&[u8])
     match form {
         PUT => {
             let key = reader.bytes().ok()?;
-            set.insert(key.to_vec(), reader.rest().to_vec());
+            set.insert(key, reader.rest());
             changed(key);
         }
         DELETE => {
@@ -207,8 +200,8 @@ pub(super) fn apply(set: &mut Set, record: &[u8], changed: &mut dyn FnMut(&[u8])
             changed(rest);
         }
         DELETE_UNDER => {
-            let keys = set.range(rest.to_vec()..).map(|(key, _)| key).take_while(|key| key.starts_with(rest));
-            for key in keys.cloned().collect::<Vec<_>>() {
+            let keys = set.iter_from(rest).map(|(key, _)| key).take_while(|key| key.starts_with(rest));
+            for key in keys.map(<[u8]>::to_vec).collect::<Vec<_>>() {
                 set.remove(&key);
                 changed(&key);
             }
@@ -229,11 +222,11 @@ mod tests {
 
     #[test]
     fn one_record_removes_all_under_a_prefix() {
-        let mut set = BTreeMap::new();
+        let mut set = Set::default();
         for key in ["a", "b", "b1", "b2", "c"] {
             apply(&mut set, &record_of(key.as_bytes(), Some(b"")), &mut |_| ()).unwrap();
         }
         apply(&mut set, &[DELETE_UNDER, b'b'], &mut |_| ()).unwrap();
-        assert_eq!(set.into_keys().collect::<Vec<_>>(), [b"a", b"c"]);
+        assert_eq!(set.iter().map(|(key, _)| key).collect::<Vec<_>>(), [b"a", b"c"]);
     }
 }

@@ -73,6 +73,7 @@ mod reads;
 mod recording;
 mod replica;
 mod scrub;
+mod set;
 mod settling;
 mod streams;
 mod turn;
@@ -86,7 +87,6 @@ pub use changing::Messages;
 pub(crate) use changing::{RUN_BODY_BYTES_MAX, RUN_MESSAGES_MAX};
 #[cfg(test)]
 pub(crate) use delivery::consumers_served;
-pub(crate) use key_values::Set;
 pub use key_values::Values;
 pub use notice::{FileOf, Notice};
 pub use opening::{Opened, Report};
@@ -100,6 +100,7 @@ pub(crate) use replica::Progress as ReplicaProgress;
 pub use replica::repair::{RepairFigures, Supply, Supplying};
 pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
 pub use scrub::Scrubbing;
+pub(crate) use set::Set;
 pub use turn::Next;
 
 use crate::base::clock::{Tick, Time};

@@ -9,8 +9,8 @@ use crate::storage::log::Kind;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::store::consumer_replay::ConsumerReplay;
 use crate::storage::store::delivery::candidates::Candidates;
-use crate::storage::store::key_values::{self, Set};
 use crate::storage::store::{ConsumerSlot, decode_meta};
+use crate::storage::store::{Set, key_values};
 use crate::storage::stream::Stream;
 
 /// See the module. Only replay changes it, also on the leader.
@@ -100,10 +100,7 @@ impl Committed {
         self.doubtful.encode(&mut part);
         put_bytes(out, &part);
         put(out, self.values.len() as u64);
-        for (key, value) in &self.values {
-            put_bytes(out, key);
-            put_bytes(out, value);
-        }
+        self.values.encode(out);
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
@@ -120,7 +117,7 @@ impl Committed {
         committed.count_consumers();
         committed.doubtful.replay(reader.bytes().ok()?)?;
         for _ in 0..reader.count().ok()? {
-            committed.values.insert(reader.bytes().ok()?.to_vec(), reader.bytes().ok()?.to_vec());
+            committed.values.insert(reader.bytes().ok()?, reader.bytes().ok()?);
         }
         Some(committed)
     }
@@ -128,17 +125,18 @@ impl Committed {
     /// A copy of all but the consumers, for a leader to run ahead with.
     pub(super) fn copy(&mut self, stream: &Stream) -> Self {
         let (consumers, mut bytes) = (std::mem::take(&mut self.consumers), Vec::new());
+        let values = std::mem::take(&mut self.values);
         self.encode(stream, &mut bytes);
-        self.consumers = consumers;
-        Self::decode(&mut Reader::new(&bytes)).expect("it was encoded here")
+        (self.consumers, self.values) = (consumers, values.clone());
+        Self { values, ..Self::decode(&mut Reader::new(&bytes)).expect("it was encoded here") }
     }
 
     /// Gives way to what a transfer has brought.
     pub(super) fn replace(&mut self, new: Self) {
         let old = std::mem::replace(self, Self { owes_more: false, ..new });
         self.changed = old.changed.map(|mut changed| {
-            let keys = old.values.keys().chain(self.values.keys());
-            changed.extend(keys.filter(|key| old.values.get(*key) != self.values.get(*key)).cloned());
+            let keys = old.values.iter().chain(self.values.iter()).map(|(key, _)| key);
+            changed.extend(keys.filter(|key| old.values.get(key) != self.values.get(key)).map(<[u8]>::to_vec));
             changed
         });
     }

@@ -46,9 +46,9 @@ pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
 use super::agenda::Agenda;
 use super::consumer_replay::growth_by;
 use super::format_state::FormatState;
-use super::key_values::{self, Set};
 use super::streams::Streams;
 use super::{Notice, Store, StreamSlot, decode_meta, encode_meta};
+use super::{Set, key_values};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{
@@ -198,9 +198,9 @@ impl Replica {
 
     /// A value as all entries leave it, also those that are not applied: they may have been committed before a crash.
     pub(crate) fn latest_value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let mut values = Set::from_iter(self.committed.values.get(key).map(|value| (key.to_vec(), value.clone())));
+        let mut values = Set::from_iter(self.committed.values.get(key).map(|value| (key, value)));
         self.unapplied_values().for_each(|record| _ = key_values::apply(&mut values, record, &mut |_| ()));
-        values.remove(key)
+        values.get(key).map(<[u8]>::to_vec)
     }
 
     fn unapplied_values(&self) -> impl Iterator<Item = &[u8]> {
@@ -327,7 +327,13 @@ impl StreamSlot {
         let (EntryId { term, index }, incomplete) = (replica.applied, replica.is_incomplete());
         (self.consumers, self.next_consumer) = (replica.committed.consumers, replica.committed.next_consumer);
         let progress = Progress { applied: index, term, unapplied: replica.unapplied.len() as u64, incomplete };
-        Some((progress, ReplicaRecords { state, values: replica.committed.values.into_iter().collect() }))
+        Some((
+            progress,
+            ReplicaRecords {
+                state,
+                values: replica.committed.values.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect(),
+            },
+        ))
     }
 
     /// Whether other replicas may repair it.
@@ -514,14 +520,13 @@ impl Store {
 
     /// The values of a replica as far as they are committed, in order of their keys.
     pub fn committed_values(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let values = self.streams.replica(of).into_iter().flat_map(|replica| &replica.committed.values);
-        values.map(|(key, value)| (&key[..], &value[..]))
+        self.streams.replica(of).into_iter().flat_map(|replica| replica.committed.values.iter())
     }
 
     /// One of them.
     #[must_use]
     pub fn committed_value(&self, of: StreamId, key: &[u8]) -> Option<&[u8]> {
-        self.streams.replica(of)?.committed.values.get(key).map(Vec::as_slice)
+        self.streams.replica(of)?.committed.values.get(key)
     }
 
     /// Since when nothing else can be written: a commit is on its way, or the format is being raised.
