@@ -2,9 +2,10 @@
 
 use std::process::{Command, Output};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::start_with;
+use super::{start, start_with};
+use crate::support::{Server, TIMEOUT, wait_until};
 
 const LEAT: &str = env!("CARGO_BIN_EXE_leat");
 
@@ -28,6 +29,10 @@ fn works(report: &Value, figure: &str) -> Vec<String> {
     let rows = report["rows"].as_array().expect("a list of rows").iter();
     let measured = rows.filter(|row| row["figure"] == figure && row["values"][0]["value"].is_number());
     measured.map(|row| format!("{}: {}", row["scenario"], row["work"]).replace('"', "")).collect()
+}
+
+fn await_no_messages(server: &Server) {
+    wait_until("all messages are removed", TIMEOUT, || server.get_json("/jsz")["messages"] == 0);
 }
 
 #[test]
@@ -77,9 +82,34 @@ fn a_running_server_is_measured_and_keeps_no_message() {
     let (output, report) = tiny(&["sessions", "retained", "--address", &address]);
     assert!(output.status.success(), "{report:#}");
     assert_eq!((works(&report, "rate").len(), works(&report, "CPU for each").len()), (5, 0));
-    assert_eq!(server.get_json("/jsz")["messages"], json!(0));
+    await_no_messages(&server);
 
     let (output, report) = tiny(&["pair", "--address", &address.replace("a:b@", "")]);
     assert!(!output.status.success());
     assert_eq!(report["failures"][0]["reason"], "session 0: the server refuses CONNECT: 5");
+}
+
+/// The report of a verification that must pass. Each message has reached its three subscribers.
+fn verified(args: &[&str]) -> Value {
+    let (output, report) = bench(&[&["verify", "--only", "mqtt", "--seed", "1"], args].concat());
+    assert!(output.status.success(), "{report:#} {output:?}");
+    let count = |key: &str| report["workloads"]["mqtt"][key].as_u64().expect("a count");
+    assert_eq!(count("delivered"), 3 * count("stored"), "{report:#}");
+    report
+}
+
+#[test]
+fn sessions_are_verified_while_servers_fail() {
+    for replicas in ["1", "3"] {
+        let report = verified(&["--binary", LEAT, "--replicas", replicas, "--duration", "3s"]);
+        let faults = ["kills", "stops", "wipes", "freezes", "step_downs"].map(|key| report[key].as_u64());
+        assert!(faults.iter().any(|count| *count > Some(0)), "{report:#}");
+    }
+}
+
+#[test]
+fn a_running_server_is_verified_and_keeps_no_message() {
+    let (_config, server) = start();
+    verified(&[&server.url(), "--mqtt-urls", &server.mqtt_addr().to_string(), "--duration", "1s"]);
+    await_no_messages(&server);
 }

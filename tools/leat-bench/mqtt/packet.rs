@@ -78,7 +78,7 @@ impl Output {
         self.packet(CONNECT, &body);
     }
 
-    pub(super) fn subscribe(&mut self, filters: &[String], qos: u8) {
+    pub(crate) fn subscribe(&mut self, filters: &[String], qos: u8) {
         // Clients subscribe while nothing else of theirs has an id.
         let mut body = vec![0, 1];
         for filter in filters {

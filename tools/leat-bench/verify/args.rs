@@ -13,6 +13,9 @@ pub(crate) struct Verify {
     /// Servers that share their streams; each connection goes to one of them [default: --url]
     #[arg(value_name = "URL", conflicts_with = "binary")]
     pub(crate) urls: Vec<ServerUrl>,
+    /// Where those servers listen for MQTT, for the workload `mqtt`: `mqtt://[user:pass@]host:port`, separated by commas
+    #[arg(long, value_name = "URLS", value_parser = ServerUrl::of_mqtt, value_delimiter = ',', conflicts_with = "binary")]
+    pub(crate) mqtt_urls: Vec<ServerUrl>,
     /// Start this server (leat or nats-server) in a temporary folder, and kill and restart it all the time
     #[arg(long, value_name = "FILE", conflicts_with = "url")]
     pub(crate) binary: Option<PathBuf>,
@@ -38,7 +41,7 @@ pub(crate) struct Verify {
     /// seen whole or not at all, removals and acknowledgements that outlast a kill
     #[arg(long)]
     pub(crate) strict: bool,
-    /// Only these workloads, separated by commas [default: all but copies]
+    /// Only these workloads, separated by commas [default: all but copies and mqtt]
     #[arg(long, value_name = "NAMES", value_enum, value_delimiter = ',')]
     pub(crate) only: Vec<Workload>,
     /// Go on after a violation, and report the first of each kind
@@ -46,7 +49,7 @@ pub(crate) struct Verify {
     pub(crate) keep_going: bool,
 }
 
-/// What the clients of one stream do.
+/// What the clients of one stream do, or those of MQTT.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Workload {
     /// A bucket: get, put, create, update, delete, purge, watchers, key lists, multi-gets
@@ -65,6 +68,8 @@ pub(crate) enum Workload {
     Interest,
     /// A stream of any retention with a mirror and a source on a second server; needs --binary
     Copies,
+    /// Persistent sessions of MQTT at QoS 1 and 2, and retained messages; needs --binary or --mqtt-urls
+    Mqtt,
 }
 
 impl Workload {
@@ -78,7 +83,8 @@ impl Verify {
     /// The workloads to run, each once.
     pub(crate) fn workloads(&self) -> Vec<Workload> {
         let all = Workload::value_variants().iter().copied();
-        let is_default = |workload: &Workload| self.only.is_empty() && *workload != Workload::Copies;
+        let is_default =
+            |workload: &Workload| self.only.is_empty() && !matches!(workload, Workload::Copies | Workload::Mqtt);
         all.filter(|workload| is_default(workload) || self.only.contains(workload)).collect()
     }
 }

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::ops::Range;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -26,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// overlap, and nothing that was acknowledged may be lost.
 pub(super) async fn deal_fault(
     target: &Target,
-    streams: &[Rc<Stream>],
+    streams: &[String],
     rng: &mut Rng,
     ambushes: &[Ambush],
     segments: Segments,
@@ -50,15 +49,15 @@ pub(super) async fn deal_fault(
         _ => {
             target.begin(Fault::StepDown);
             for stream in streams {
-                ask(target, &format!("STREAM.LEADER.STEPDOWN.{}", stream.name), &json!({})).await;
+                ask(target, &format!("STREAM.LEADER.STEPDOWN.{stream}"), &json!({})).await;
             }
         }
     }
     await_jetstream(target).await?;
     for stream in streams {
         // The leader may take a replica for current by what it knew before the wipe.
-        if await_current(stream).await?.contains(&server_name(victim)) && wipes {
-            make_leader(stream, &server_name(victim)).await?;
+        if await_current(target, stream).await?.contains(&server_name(victim)) && wipes {
+            make_leader(target, stream, &server_name(victim)).await?;
         }
     }
     target.finish();
@@ -76,15 +75,15 @@ pub(super) async fn await_jetstream(target: &Target) -> Outcome<()> {
 }
 
 /// Waits until a stream has a leader and all its replicas are current. Returns their servers, the leader first.
-pub(super) async fn await_current(stream: &Stream) -> Outcome<Vec<String>> {
+pub(super) async fn await_current(target: &Target, stream: &str) -> Outcome<Vec<String>> {
     let servers = |info: &Value| {
         let replicas = info["cluster"]["replicas"].as_array()?.iter().filter(|replica| replica["current"] == true);
         let names = [&info["cluster"]["leader"]].into_iter().chain(replicas.map(|replica| &replica["name"]));
         let names: Vec<_> = names.filter_map(Value::as_str).map(str::to_owned).collect();
-        (names.len() == usize::from(stream.target.replicas)).then_some(names)
+        (names.len() == usize::from(target.replicas)).then_some(names)
     };
-    let what = format!("the replicas of {} do not become current", stream.name);
-    poll(&stream.target, &format!("STREAM.INFO.{}", stream.name), &what, servers).await
+    let what = format!("the replicas of {stream} do not become current");
+    poll(target, &format!("STREAM.INFO.{stream}"), &what, servers).await
 }
 
 /// Waits until a stream has a leader, and returns its server.
@@ -100,17 +99,27 @@ pub(super) async fn info(stream: &Stream) -> Value {
 }
 
 /// Has leaders of a stream step down until this server leads.
-pub(super) async fn make_leader(stream: &Stream, server: &str) -> Outcome<()> {
-    let (call, begin) = (format!("STREAM.LEADER.STEPDOWN.{}", stream.name), Instant::now());
-    while await_current(stream).await?[0] != server {
-        if begin.elapsed() > stream.target.patience {
-            return Err(Failure::new(format!("{server} does not become the leader of {}", stream.name)));
+pub(super) async fn make_leader(target: &Target, stream: &str, server: &str) -> Outcome<()> {
+    let (call, begin) = (format!("STREAM.LEADER.STEPDOWN.{stream}"), Instant::now());
+    while await_current(target, stream).await?[0] != server {
+        if begin.elapsed() > target.patience {
+            return Err(Failure::new(format!("{server} does not become the leader of {stream}")));
         }
-        ask(&stream.target, &call, &json!({"placement": {"preferred": server}})).await;
+        ask(target, &call, &json!({"placement": {"preferred": server}})).await;
         sleep(POLL_INTERVAL).await;
     }
-    stream.target.note_upset();
+    target.note_upset();
     Ok(())
+}
+
+/// The streams in which the servers keep what belongs to MQTT: Leat has one, and nats-server five.
+pub(super) async fn mqtt_streams(target: &Target) -> Outcome<Vec<String>> {
+    let of_mqtt = |answer: &Value| {
+        let names = answer["streams"].as_array()?.iter().filter_map(Value::as_str);
+        Some(Vec::from_iter(names.filter(|name| name.starts_with("$MQTT")).map(str::to_owned)))
+            .filter(|it| !it.is_empty())
+    };
+    poll(target, "STREAM.NAMES", "no stream has the sessions of MQTT", of_mqtt).await
 }
 
 /// Repeats a request until `read` finds what it wants in the answer.

@@ -1,30 +1,29 @@
 //! A fault that another program deals, and how long streams take to store messages again after it.
 
 use std::process::Command;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use leat::verify::Level;
 use tokio::time::sleep;
 
 use super::cluster;
-use super::stream::Stream;
+use super::round::Round;
 use super::target::{Fault, Target};
 use crate::failure::{Failure, Outcome};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Runs a shell command that deals a fault and heals it. Then waits until each of these streams, which have clients,
-/// has stored a message that was sent afterwards, and all their replicas are current.
-pub(super) async fn deal_fault(target: &Target, streams: &[Rc<Stream>], command: &str) -> Outcome<()> {
+/// Runs a shell command that deals a fault and heals it. Then waits until each workload of the round has stored a
+/// message that was sent afterwards, and all replicas of these streams are current.
+pub(super) async fn deal_fault(target: &Target, round: &Round, streams: &[String], command: &str) -> Outcome<()> {
     let no_changes = if target.level == Level::Standard { Some(target.settings.write().await) } else { None };
     target.begin(Fault::External);
     let outcome = async {
         run(command).await?;
         drop(no_changes);
-        await_writes(target, streams).await?;
+        await_writes(target, round).await?;
         for stream in streams {
-            cluster::await_current(stream).await?;
+            cluster::await_current(target, stream).await?;
         }
         Ok(())
     };
@@ -44,11 +43,11 @@ async fn run(command: &str) -> Outcome<()> {
     }
 }
 
-async fn await_writes(target: &Target, streams: &[Rc<Stream>]) -> Outcome<()> {
+async fn await_writes(target: &Target, round: &Round) -> Outcome<()> {
     let (healed, begin) = (target.now(), Instant::now());
-    while let Some(stream) = streams.iter().find(|stream| stream.last_stored_sent.get() < healed) {
+    while let Some(name) = round.idle_since(healed) {
         if begin.elapsed() > target.patience {
-            return Err(Failure::new(format!("{} stores no message after the fault", stream.name)));
+            return Err(Failure::new(format!("{name} stores no message after the fault")));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -36,7 +36,8 @@ pub(super) async fn count(stream: &Stream) -> Outcome<()> {
         }
     };
     read_replica(stream, &first).await?;
-    for server in cluster::await_current(stream).await?.iter().filter(|server| **server != first) {
+    for server in cluster::await_current(&stream.target, &stream.name).await?.iter().filter(|server| **server != first)
+    {
         read_replica(stream, server).await?;
     }
     Ok(())
@@ -50,7 +51,7 @@ async fn read_replica(stream: &Stream, server: &str) -> Outcome<()> {
             return Err(Failure::new(format!("{server} does not answer for {count} acknowledged messages of {name}")));
         }
         if cluster::await_leader(stream).await? != server {
-            cluster::make_leader(stream, server).await?;
+            cluster::make_leader(&stream.target, &stream.name, server).await?;
         }
         let (asked, before) = (unread.split_off(unread.len().saturating_sub(GETS_MAX)), unread.len());
         let mut answers = get_all(stream, &asked).await;

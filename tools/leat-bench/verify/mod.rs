@@ -12,6 +12,7 @@ mod client;
 mod cluster;
 mod external;
 mod losses;
+mod mqtt;
 mod report;
 mod round;
 mod setup;
@@ -27,6 +28,7 @@ use std::time::{Duration, Instant};
 use leat::verify::{Level, check};
 
 use self::args::{Verify, Workload};
+use self::mqtt::Fleet;
 use self::report::Report;
 use self::round::Round;
 use self::setup::{Segments, Setup};
@@ -66,6 +68,16 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
     if has_copies && verify.replicas > 1 {
         return Err(Failure::new("the workload `copies` has streams with one replica"));
     }
+    let has_mqtt = verify.workloads().contains(&Workload::Mqtt);
+    if has_mqtt && has_copies {
+        return Err(Failure::new("the workloads `mqtt` and `copies` need runs of their own"));
+    }
+    if has_mqtt && verify.binary.is_none() && verify.mqtt_urls.is_empty() {
+        return Err(Failure::new("the workload `mqtt` needs --binary or --mqtt-urls"));
+    }
+    if !has_mqtt && !verify.mqtt_urls.is_empty() {
+        return Err(Failure::new("--mqtt-urls is for the workload `mqtt`, which runs only if --only names it"));
+    }
     if verify.fault.is_some() && verify.replicas == 1 {
         return Err(Failure::new("--fault is for replicated streams, and needs --replicas of 2 or more"));
     }
@@ -87,6 +99,7 @@ pub(crate) fn run(options: &Options, verify: &Verify) -> Outcome<Verdict> {
         seed,
         duration: options.duration.unwrap_or(DURATION_DEFAULT),
         streams: RefCell::default(),
+        fleets: RefCell::default(),
         report: RefCell::new(Report::new(seed, level, verify.replicas)),
     };
     let runtime = runtime()?;
@@ -102,6 +115,8 @@ struct Run<'a> {
     duration: Duration,
     /// The streams that may exist on the server.
     streams: RefCell<Vec<Rc<Stream>>>,
+    /// The fleets whose sessions may exist there.
+    fleets: RefCell<Vec<Rc<Fleet>>>,
     report: RefCell<Report>,
 }
 
@@ -136,6 +151,11 @@ impl Run<'_> {
                 deleted = round::delete(&stream).await;
             }
         }
+        for fleet in self.fleets.take() {
+            if deleted.is_ok() {
+                deleted = fleet.delete().await;
+            }
+        }
         outcome.and(deleted)
     }
 
@@ -145,6 +165,7 @@ impl Run<'_> {
         loop {
             let mut round = Round::plan(&self.target, &prefix, seed, &self.verify.workloads());
             self.streams.borrow_mut().extend(round.streams.iter().cloned());
+            self.fleets.borrow_mut().extend(round.fleet.clone());
             let (streams, time) = (self.streams.borrow().clone(), self.duration.saturating_sub(begin.elapsed()));
             let outcome = round.run(&streams, time.min(ROUND_TIME)).await;
             self.end_round(&round, outcome).await?;
@@ -162,10 +183,11 @@ impl Run<'_> {
     /// Audits and checks all streams, and deletes those that have served. Histories are checked even if the round has
     /// failed, since they may show why.
     async fn end_round(&self, round: &Round, mut outcome: Outcome<()>) -> Outcome<()> {
-        let streams = self.streams.borrow().clone();
+        let (streams, fleets) = (self.streams.borrow().clone(), self.fleets.borrow().clone());
         for outage in self.target.take_outages() {
             self.report.borrow_mut().count_outage(outage);
             streams.iter().for_each(|stream| stream.record_outage(outage));
+            fleets.iter().for_each(|fleet| fleet.record_outage(outage));
         }
         // Those of the copier settle no request, so the histories lack them.
         for outage in self.target.copier.iter().flat_map(|copier| copier.take_outages()) {
@@ -189,6 +211,15 @@ impl Run<'_> {
                 self.check(stream)?;
             }
         }
+        round.fleet.iter().for_each(|fleet| self.report.borrow_mut().count_messages(fleet));
+        for fleet in &fleets {
+            if outcome.is_ok() {
+                outcome = round::audit_fleet(&self.target, fleet).await;
+            }
+            if self.report.borrow_mut().add_fleet(fleet) {
+                self.keep_history(&fleet.name, &fleet.ledger.borrow())?;
+            }
+        }
         outcome?;
         if self.report.borrow().has_violations() && !self.verify.keep_going {
             return Ok(());
@@ -199,21 +230,28 @@ impl Run<'_> {
                 self.streams.borrow_mut().retain(|other| !Rc::ptr_eq(other, stream));
             }
         }
+        for fleet in fleets.iter().filter(|fleet| round.seed.wrapping_sub(fleet.seed) >= ROUNDS_KEPT) {
+            fleet.delete().await?;
+            self.fleets.borrow_mut().retain(|other| !Rc::ptr_eq(other, fleet));
+        }
         Ok(())
     }
 
     fn check(&self, stream: &Stream) -> Outcome<()> {
         let history = stream.history.borrow();
         for violation in check(&history, self.target.level) {
-            if self.report.borrow_mut().add(stream, violation)
-                && let Some(folder) = self.target.folder()
-            {
-                let file = folder.join(format!("{}.history", stream.name));
-                let failed = Failure::during(format!("cannot write {}", file.display()));
-                std::fs::write(&file, history.to_string()).map_err(failed)?;
+            if self.report.borrow_mut().add(stream, violation) {
+                self.keep_history(&stream.name, &history)?;
             }
         }
         Ok(())
+    }
+
+    /// Writes it beside the store, if the server is our own.
+    fn keep_history(&self, name: &str, history: &impl ToString) -> Outcome<()> {
+        let Some(folder) = self.target.folder() else { return Ok(()) };
+        let file = folder.join(format!("{name}.history"));
+        std::fs::write(&file, history.to_string()).map_err(Failure::during(format!("cannot write {}", file.display())))
     }
 
     async fn show(&self, progress: &Progress) -> std::convert::Infallible {

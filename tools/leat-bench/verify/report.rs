@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::args::Workload;
+use super::mqtt::{Fleet, ledger};
 use super::stream::Stream;
 use super::target::{Fault, Outage};
 
@@ -30,6 +31,8 @@ pub(super) struct Report {
     counts: BTreeMap<Workload, Counts>,
     /// The first violation of each promise by each workload.
     findings: BTreeMap<(Workload, Promise), Finding>,
+    /// The same for `mqtt`, with the name and the seed of the fleet.
+    mqtt_findings: BTreeMap<ledger::Promise, (ledger::Violation, String, u32)>,
 }
 
 /// What the clients of a workload have done.
@@ -68,6 +71,7 @@ impl Report {
             longest_recovery: None,
             counts,
             findings,
+            mqtt_findings: BTreeMap::new(),
         }
     }
 
@@ -99,6 +103,24 @@ impl Report {
         }
     }
 
+    /// Adds the messages of a fleet whose round is over.
+    pub(super) fn count_messages(&mut self, fleet: &Fleet) {
+        let (counts, ledger) = (self.counts.entry(Workload::Mqtt).or_default(), fleet.ledger.borrow());
+        counts.stored += ledger.acknowledged;
+        counts.reads += ledger.reads;
+        counts.delivered += ledger.delivered;
+        counts.unknown += ledger.resent;
+    }
+
+    /// Adds the violations of a fleet. Returns whether any is the first of its kind.
+    pub(super) fn add_fleet(&mut self, fleet: &Fleet) -> bool {
+        let known = self.mqtt_findings.len();
+        for (promise, violation) in &fleet.ledger.borrow().violations {
+            self.mqtt_findings.entry(*promise).or_insert_with(|| (violation.clone(), fleet.name.clone(), fleet.seed));
+        }
+        self.mqtt_findings.len() > known
+    }
+
     /// Returns whether it is the first violation of its kind.
     pub(super) fn add(&mut self, stream: &Stream, violation: Violation) -> bool {
         let key = (stream.workload, violation.promise);
@@ -109,7 +131,11 @@ impl Report {
     }
 
     pub(super) fn has_violations(&self) -> bool {
-        !self.findings.is_empty() || self.lost > 0
+        self.violation_count() > 0 || self.lost > 0
+    }
+
+    fn violation_count(&self) -> usize {
+        self.findings.len() + self.mqtt_findings.len()
     }
 
     /// A workload that has stored nothing, and so has proved nothing.
@@ -129,7 +155,7 @@ impl Report {
         } else if self.replicas > 1 {
             faults += &format!(", wipes {wipes}, freezes {freezes}, step-downs {step_downs}");
         }
-        format!("rounds {rounds}, stored {stored}, reads {reads}, {faults}, violations {}", self.findings.len())
+        format!("rounds {rounds}, stored {stored}, reads {reads}, {faults}, violations {}", self.violation_count())
     }
 
     pub(super) fn as_json(&self) -> Value {
@@ -140,6 +166,12 @@ impl Report {
                 "stream": finding.stream, "settings": finding.settings, "seed": finding.seed,
             })
         });
+        let violations = violations.chain(self.mqtt_findings.iter().map(|(promise, (violation, name, seed))| {
+            json!({
+                "workload": Workload::Mqtt.name(), "promise": promise.text(), "summary": violation.summary,
+                "operations": violation.operations, "count": violation.count, "clients": name, "seed": seed,
+            })
+        }));
         let workloads: BTreeMap<_, _> =
             self.counts.iter().map(|(workload, counts)| (workload.name(), counts)).collect();
         json!({
@@ -158,10 +190,17 @@ impl fmt::Display for Report {
         for (workload, Counts { stored, refused, reads, delivered, unknown }) in &self.counts {
             writeln!(f, "{:<10}{stored:>10}{refused:>10}{reads:>10}{delivered:>10}{unknown:>10}", workload.name())?;
         }
+        let replicas = if self.replicas > 1 { format!(" --replicas {}", self.replicas) } else { String::new() };
+        let again =
+            |seed, workload: Workload| format!("to try it again: --seed {seed} --only {}{replicas}", workload.name());
         for ((workload, _), Finding { violation, stream, settings, seed }) in &self.findings {
-            writeln!(f, "\n{violation}\n  stream {stream}: {settings}")?;
-            let replicas = if self.replicas > 1 { format!(" --replicas {}", self.replicas) } else { String::new() };
-            writeln!(f, "  to try it again: --seed {seed} --only {}{replicas}", workload.name())?;
+            writeln!(f, "\n{violation}\n  stream {stream}: {settings}\n  {}", again(seed, *workload))?;
+        }
+        for (promise, (ledger::Violation { summary, operations, count }, name, seed)) in &self.mqtt_findings {
+            let times = if *count > 1 { format!(" ({count} times)") } else { String::new() };
+            writeln!(f, "\nbroken promise: {}{times}\n  {summary}", promise.text())?;
+            operations.iter().try_for_each(|line| writeln!(f, "  {line}"))?;
+            writeln!(f, "  clients {name}\n  {}", again(seed, Workload::Mqtt))?;
         }
         writeln!(f, "\nseed {}, {}", self.seed, self.progress())
     }

@@ -4,12 +4,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use leat::verify::{Answer, Filter};
+use leat::verify::{Answer, Filter, Time};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::args::Workload;
 use super::client::Client;
+use super::mqtt::Fleet;
 use super::setup::Segments;
 use super::stream::{Storage, Stream};
 use super::target::Target;
@@ -32,6 +33,8 @@ pub(super) struct Round {
     rng: Rng,
     has_faults: bool,
     pub(super) streams: Vec<Rc<Stream>>,
+    /// The clients of the workload `mqtt`.
+    pub(super) fleet: Option<Rc<Fleet>>,
 }
 
 impl Round {
@@ -54,8 +57,16 @@ impl Round {
             let name = format!("{prefix}_{seed}_{}", workload.name());
             Rc::new(Stream::new(target, name, workload, storage, seed, workload.settings(storage, &mut rng)))
         };
-        let streams = workloads.iter().map(stream).collect();
-        Round { seed, target: Rc::clone(target), rng, has_faults, streams }
+        let streams = workloads.iter().filter(|workload| **workload != Workload::Mqtt).map(stream).collect();
+        let fleet = || Rc::new(Fleet::new(target, format!("{prefix}_{seed}_mqtt"), seed));
+        Round {
+            seed,
+            target: Rc::clone(target),
+            rng,
+            has_faults,
+            streams,
+            fleet: workloads.contains(&Workload::Mqtt).then(fleet),
+        }
     }
 
     /// Creates the streams, lets their clients race for about so long, and drains the consumers. `all` has the
@@ -72,18 +83,34 @@ impl Round {
                     .map_err(|failure| Failure::new(format!("cannot copy the stream {}: {failure}", stream.name)))?;
             }
         }
+        // A fault is over only when the replicas of the sessions are current too.
+        let mut of_mqtt = Vec::new();
+        if let Some(fleet) = &self.fleet {
+            fleet.create().await?;
+            if self.target.replicas > 1 {
+                of_mqtt = cluster::mqtt_streams(&self.target).await?;
+            }
+            for stream in &of_mqtt {
+                cluster::await_current(&self.target, stream).await?;
+            }
+        }
         let mut tasks = JoinSet::new();
         for stream in &self.streams {
             workloads::start(stream, &mut self.rng, &mut tasks);
         }
+        if let Some(fleet) = &self.fleet {
+            fleet.start(&mut self.rng, &mut tasks);
+        }
+        let names = |streams: &[Rc<Stream>]| Vec::from_iter(streams.iter().map(|it| &it.name).chain(&of_mqtt).cloned());
         match &self.target.fault_command {
             Some(command) => {
                 sleep(LOAD_BEFORE_COMMAND + Duration::from_millis(self.rng.u64(UPTIME_MS))).await;
-                external::deal_fault(&self.target, &self.streams, command).await?;
+                external::deal_fault(&self.target, self, &names(&self.streams), command).await?;
             }
-            None => self.supervise(all, Instant::now() + time).await?,
+            None => self.supervise(&names(all), Instant::now() + time).await?,
         }
         self.streams.iter().for_each(|stream| stream.is_busy.set(false));
+        self.fleet.iter().for_each(|fleet| fleet.stop());
         tasks.join_all().await;
 
         let mut drains = JoinSet::new();
@@ -100,7 +127,14 @@ impl Round {
         drains.join_all().await.into_iter().collect()
     }
 
-    async fn supervise(&mut self, all: &[Rc<Stream>], until: Instant) -> Outcome<()> {
+    /// The name of a stream or fleet that has stored none of the messages that were sent since this time.
+    pub(super) fn idle_since(&self, time: Time) -> Option<&str> {
+        let streams = self.streams.iter().map(|stream| (&*stream.name, stream.last_stored_sent.get()));
+        let mut all = streams.chain(self.fleet.iter().map(|fleet| (&*fleet.name, fleet.last_stored_sent())));
+        all.find(|(_, sent)| *sent < time).map(|(name, _)| name)
+    }
+
+    async fn supervise(&mut self, all: &[String], until: Instant) -> Outcome<()> {
         let ambushes: Vec<_> = self.streams.iter().filter_map(|stream| stream.workload.ambush()).collect();
         loop {
             let uptime = Duration::from_millis(self.rng.u64(UPTIME_MS));
@@ -126,10 +160,24 @@ pub(super) async fn audit(stream: &Rc<Stream>) -> Outcome<()> {
     if stream.target.replicas == 1 {
         return read(stream).await;
     }
-    for server in cluster::await_current(stream).await? {
-        cluster::make_leader(stream, &server).await?;
+    for server in cluster::await_current(&stream.target, &stream.name).await? {
+        cluster::make_leader(&stream.target, &stream.name, &server).await?;
         stream.is_at_rest.set(true);
         read(stream).await?;
+    }
+    Ok(())
+}
+
+/// Audits a fleet with each replica of its sessions as the leader. On servers of others, that would disturb their clients.
+pub(super) async fn audit_fleet(target: &Target, fleet: &Rc<Fleet>) -> Outcome<()> {
+    if target.server_count() <= 1 {
+        return fleet.audit().await;
+    }
+    for stream in cluster::mqtt_streams(target).await? {
+        for server in cluster::await_current(target, &stream).await? {
+            cluster::make_leader(target, &stream, &server).await?;
+            fleet.audit().await?;
+        }
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! How a server of our own is set up so that faults show: small caches and segments, changing shards, a leafnode,
-//! a cluster.
+//! a cluster, a listener for MQTT.
 
 use std::fs;
 use std::path::Path;
@@ -41,6 +41,7 @@ pub(super) struct Setup {
     shards: Option<u8>,
     /// Its port for leafnodes or routes.
     _reserved_port: Option<TcpSocket>,
+    mqtt_port: Option<TcpSocket>,
 }
 
 impl Setup {
@@ -52,7 +53,14 @@ impl Setup {
         }
         let has_cache_size = is_leat && output_of(binary, "--help")?.contains("--cache_size");
         let installation = Installation::new(binary, options.binary_args.as_deref(), "verify")?;
-        Ok(Setup { installation, is_leat, has_cache_size, shards: options.shards, _reserved_port: None })
+        Ok(Setup {
+            installation,
+            is_leat,
+            has_cache_size,
+            shards: options.shards,
+            _reserved_port: None,
+            mqtt_port: None,
+        })
     }
 
     /// Makes this server a hub, and returns its leafnode: the same program, in a folder below. Each has its own domain.
@@ -82,17 +90,31 @@ impl Setup {
         sockets.into_iter().enumerate().map(member).collect()
     }
 
+    /// Lets it listen for MQTT, and keep sessions with so many replicas.
+    pub(super) fn add_mqtt(&mut self, replicas: u8) -> Outcome<()> {
+        let address = self.mqtt_port.insert(reserve_port()?).local_addr()?;
+        // nats-server sends a message again only after `ack_wait`, also to a client that has come back.
+        self.write_config(&format!("mqtt {{ listen: \"{address}\", stream_replicas: {replicas}, ack_wait: 2s }}\n"))
+    }
+
+    pub(super) fn mqtt_url(&self) -> Option<ServerUrl> {
+        self.mqtt_port.as_ref()?.local_addr().ok().map(ServerUrl::local)
+    }
+
     fn copy_below(&self, folder: &str) -> Outcome<Setup> {
         let installation = self.installation.below(folder)?;
-        Ok(Setup { installation, _reserved_port: None, ..*self })
+        Ok(Setup { installation, _reserved_port: None, mqtt_port: None, ..*self })
     }
 
     fn configure(&mut self, domain: &str, leafnodes: &str) -> Outcome<()> {
+        self.write_config(&format!(
+            "server_name: {domain}\njetstream {{ domain: {domain} }}\nleafnodes {{ {leafnodes} }}\n"
+        ))
+    }
+
+    fn write_config(&mut self, text: &str) -> Outcome<()> {
         let file = self.installation.folder.join("server.conf");
-        fs::write(
-            &file,
-            format!("server_name: {domain}\njetstream {{ domain: {domain} }}\nleafnodes {{ {leafnodes} }}\n"),
-        )?;
+        fs::write(&file, text)?;
         self.installation.args.extend(["-c".into(), file.into()]);
         Ok(())
     }

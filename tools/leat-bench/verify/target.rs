@@ -13,7 +13,7 @@ use leat::verify::{Level, Restart, Time};
 use tokio::sync::RwLock;
 use tokio::time::sleep;
 
-use super::args::Verify;
+use super::args::{Verify, Workload};
 use super::setup::{Segments, Setup};
 use crate::failure::Outcome;
 use crate::process::Process;
@@ -86,6 +86,7 @@ pub(super) struct Target {
     pub(super) copier: Option<Box<Target>>,
     /// Servers that others have started.
     given: Vec<ServerUrl>,
+    given_for_mqtt: Vec<ServerUrl>,
     servers: Vec<Server>,
     folder: Option<PathBuf>,
     /// The servers that the current fault is for.
@@ -111,10 +112,13 @@ impl Target {
     pub(super) fn new(given: Vec<ServerUrl>, setup: Option<Setup>, level: Level, options: &Verify) -> Outcome<Target> {
         let replicas = options.replicas;
         let folder = setup.as_ref().map(|setup| setup.installation.folder.clone());
-        let setups = match setup {
+        let mut setups = match setup {
             Some(setup) if replicas > 1 => setup.cluster(replicas.max(3).into())?,
             setup => setup.into_iter().collect(),
         };
+        if options.workloads().contains(&Workload::Mqtt) {
+            setups.iter_mut().try_for_each(|setup| setup.add_mqtt(replicas))?;
+        }
         let server = |setup| Server { setup, process: RefCell::default(), url: RefCell::default() };
         Ok(Target {
             level,
@@ -125,6 +129,7 @@ impl Target {
             settings: RwLock::new(()),
             copier: None,
             given,
+            given_for_mqtt: options.mqtt_urls.clone(),
             servers: setups.into_iter().map(server).collect(),
             folder,
             victims: RefCell::new(0..1),
@@ -167,6 +172,13 @@ impl Target {
         let place = (client as usize).checked_rem(urls.len())?;
         self.last_client.set(client);
         Some((client, urls[place].clone()))
+    }
+
+    /// Where any server that is up listens for MQTT.
+    pub(super) fn any_mqtt_url(&self) -> Option<ServerUrl> {
+        let up = self.servers.iter().filter(|server| server.url.borrow().is_some());
+        let own = up.filter_map(|server| server.setup.mqtt_url());
+        fastrand::choice(Vec::from_iter(own.chain(self.given_for_mqtt.iter().cloned())))
     }
 
     /// Whether the server is shutting down in order.

@@ -37,6 +37,7 @@ impl Workload {
             Workload::Queue => json!({"retention": "workqueue"}),
             Workload::Interest => json!({"retention": "interest"}),
             Workload::Copies => json!({"retention": rng.choice(["limits", "workqueue", "interest"])}),
+            Workload::Mqtt => unreachable!("it has no stream"),
         }
     }
 
@@ -62,6 +63,7 @@ pub(super) fn start(stream: &Rc<Stream>, rng: &mut Rng, tasks: &mut JoinSet<()>)
         Workload::Queue => consumers::start(crew, consumers::Filters::Disjoint),
         Workload::Interest => consumers::start(crew, consumers::Filters::Overlapping),
         Workload::Copies => crew.add(3, 20, publish_several),
+        Workload::Mqtt => unreachable!("it has no stream"),
     }
 }
 
