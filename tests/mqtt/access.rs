@@ -5,6 +5,7 @@ use serde_json::json;
 use super::device::{Hello, PUBACK, QOS1, RETAIN};
 use super::{start_with, text_of};
 use crate::support::config::Config;
+use crate::support::js_api::JsApi;
 use crate::support::jwt::World;
 
 const ACCOUNTS: &str = r#"accounts {
@@ -56,6 +57,11 @@ fn permissions_hold_for_publishes_queues_retained_messages_and_wills() {
     let will = Some((&b""[..], "secret/will", "gone"));
     assert_eq!(Hello { will, ..Hello::clean("w").of("few") }.attempt(&server).connack, [0, 5]);
     let mut nats = server.user("few");
+    nats.subscribe("$MQTT.*.>", "1");
+    nats.fence();
+    let mut api = JsApi::new(server.user("all"));
+    ["$MQTT.pub.secret.c", "$MQTT.pub.open"].into_iter().for_each(|subject| _ = api.ask(subject, "x"));
+    assert_eq!([nats.next_msg().subject, nats.next_msg().subject], ["$MQTT.pub.open", "$MQTT.msgs.open"]);
     nats.publish("$MQTT.pub.secret.b", "x");
     nats.expect("-ERR 'Permissions Violation for Publish to \"$MQTT.pub.secret.b\"'\r\n");
 }

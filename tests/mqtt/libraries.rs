@@ -74,7 +74,7 @@ fn rumqttc_goes_through_a_failover() {
 fn mosquitto(name: &str, address: SocketAddr, args: &str) -> String {
     let mut command = require::program(name);
     command.args(["-h", &address.ip().to_string(), "-p", &address.port().to_string()]).args(args.split(' '));
-    output_of(&mut command).unwrap()
+    output_of(&mut command).expect("the command should succeed")
 }
 
 #[test]

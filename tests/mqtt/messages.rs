@@ -34,6 +34,9 @@ fn topics_are_subjects_in_both_directions() {
 fn a_client_keeps_its_order_across_levels_of_qos_also_without_jetstream() {
     let (_config, stored) = start();
     let plain = Server::builder().shards(2).args(&["--mqtt_host", "127.0.0.1", "--mqtt_port", "-1"]).start();
+    let mut spy = plain.client();
+    spy.subscribe(">", "1");
+    spy.fence();
     for server in [&stored, &plain] {
         let [mut publisher, mut subscriber] = ["p", "s"].map(|id| Hello::clean(id).connect(server));
         subscriber.subscribe("a/#", 1);

@@ -1,6 +1,6 @@
 //! Devices on servers that are linked, with nats-server among them.
 
-use super::device::{Hello, QOS1};
+use super::device::{Hello, PUBACK, QOS1};
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{Site, cluster};
 use crate::support::{free_port, side_by_side};
@@ -30,6 +30,9 @@ fn devices_reach_each_other_over_a_leafnode() {
                 assert_eq!(devices[1 - from].receive(), format!("{flags} {topic} {payload}"));
             }
         }
+        let will = Some((&b""[..], "to/hub", "gone"));
+        drop(Hello { will, ..Hello::persistent("w") }.connect_to(at_leaf));
+        assert_eq!(devices[0].receive(), "2 to/hub gone");
     });
 }
 
@@ -56,4 +59,18 @@ fn a_device_asks_a_client_of_nats_server_over_a_route_or_a_gateway() {
             ("re/a", &b"\x09\x00\x02\xFF."[..], "answer")
         );
     });
+}
+
+#[test]
+fn a_server_without_jetstream_acknowledges_nothing_until_it_has_a_route() {
+    let route = free_port();
+    let (_front, port) = start(Leat(1), "front", &cluster("", &[route]));
+    let mut device = Hello::clean("d").connect_to(port);
+    device.send_publish(QOS1, "a", 1, b"", "x");
+    for _ in 0..3 {
+        device.send(0xC0, b"");
+        device.expect(0xD0);
+    }
+    let _other = Site::start_at(Leat(1), route, &cluster("", &[]));
+    device.expect_ack(PUBACK, 1);
 }

@@ -202,3 +202,15 @@ fn sessions_count_against_the_storage_of_their_account() {
     assert!(server.charged_bytes("A") > 120_000);
     assert!(Hello::persistent("1").connect(&server).is_resumed());
 }
+
+#[test]
+fn a_republished_message_reaches_a_session_although_another_has_queued_the_original() {
+    let (_config, server) = start();
+    let stream = json!({"subjects": ["in"], "republish": {"src": "in", "dest": "out"}});
+    JsApi::new(server.requester()).create_stream("S", &stream);
+    leave_subscribed(&server, Hello::persistent("absent"), "in", 1);
+    let mut device = Hello::persistent("s").connect(&server);
+    device.subscribe("out", 1);
+    Hello::clean("p").connect(&server).publish(QOS1, "in", "x");
+    assert!(device.receive().ends_with(" out x"));
+}

@@ -9,9 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::rules::{Looks, Rules};
-use crate::base::subject::{has_wildcard, is_same};
+use crate::base::subject::{has_wildcard, is_same, overlaps};
 use crate::config::access::permissions as config;
-use crate::wire::mqtt::link::PUBLISH_PREFIX;
+use crate::wire::mqtt::link::{PUBLISH_PREFIX, QUEUED_PREFIX};
+use crate::wire::mqtt::sparkplug::CERTIFICATES;
+
+/// Behind these prefixes, MQTT has copies of messages. Who is denied the original is denied those.
+const MQTT_COPIES: [&[u8]; 3] = [QUEUED_PREFIX, PUBLISH_PREFIX.as_bytes(), CERTIFICATES];
 
 /// The rules of one user.
 #[derive(Debug)]
@@ -126,14 +130,17 @@ impl Permissions {
         if deny.matching(subject, queue, looks).denies() {
             return None;
         }
-        let is_partly_denied = has_wildcard(subject) && deny.may_overlap(subject, looks);
+        let may_be_of_mqtt =
+            || *deny != Rules::default() && MQTT_COPIES.iter().any(|it| overlaps(&[it, &b">"[..]].concat(), subject));
+        let is_partly_denied = has_wildcard(subject) && deny.may_overlap(subject, looks) || may_be_of_mqtt();
         Some(if is_partly_denied { Receives::Some } else { Receives::All })
     }
 
     /// Whether a subscription in `queue` may get a message on `subject`. Adds to `looks`.
     #[must_use]
     pub(crate) fn may_receive(&self, subject: &[u8], queue: Option<&[u8]>, looks: &mut Looks) -> bool {
-        !self.subscribe.deny.matching(subject, queue, looks).denies()
+        let original = MQTT_COPIES.iter().find_map(|prefix| subject.strip_prefix(*prefix));
+        std::iter::once(subject).chain(original).all(|name| !self.subscribe.deny.matching(name, queue, looks).denies())
     }
 }
 

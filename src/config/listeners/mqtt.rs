@@ -43,6 +43,8 @@ pub struct MqttSettings {
     pub(crate) downgrades_qos2: bool,
     /// This server has JetStream.
     pub(crate) creates_stream: bool,
+    /// It is in a cluster.
+    pub(crate) is_routed: bool,
 }
 
 impl MqttSettings {
@@ -50,7 +52,12 @@ impl MqttSettings {
     pub(crate) fn of(options: &Options) -> Self {
         let given = options.mqtt.as_ref().map(|mqtt| mqtt.settings.clone()).unwrap_or_default();
         let routes = options.routing().map(|cluster| cluster.routes.len().clamp(1, 3) as u8);
-        Self { replicas: given.replicas.or(routes), creates_stream: options.jetstream.is_some(), ..given }
+        Self {
+            replicas: given.replicas.or(routes),
+            creates_stream: options.jetstream.is_some(),
+            is_routed: routes.is_some(),
+            ..given
+        }
     }
 
     /// Most messages that one side has sent and the other has not finished with.

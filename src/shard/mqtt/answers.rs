@@ -112,12 +112,19 @@ impl Shard {
         let (link, Marks { qos, retain, .. }) = (self.local.mqtt.link(account), Marks::of(&publication.headers));
         let unstored = if retain && link.lacks_store() { Outcome::NoRoom } else { Outcome::Done };
         let outcome = answer.as_ref().map_or(unstored, Answer::outcome);
-        let (slot, packet_id) = (origin.conn, publication.packet_id as u16);
+        let (slot, packet_id, store) = (origin.conn, publication.packet_id as u16, link.store);
         // Nobody sends again what has no packet id, so those who can have it get it.
         if outcome == Outcome::Done || packet_id == 0 {
             let queued = answer.filter(|answer| answer.is_queued);
-            let marked =
-                queued.map(|answer| mark_queued(publication, link.store, &answer.groups, self.config.max_payload));
+            let marked = queued.map(|answer| {
+                mark_queued(
+                    &self.config.access.account(account).name,
+                    publication,
+                    store,
+                    &answer.groups,
+                    self.config.max_payload,
+                )
+            });
             let parts = Parts::of(publication);
             self.route_parts(
                 io,
@@ -126,7 +133,7 @@ impl Shard {
                 Parts { headers: marked.as_deref().unwrap_or(parts.headers), ..parts },
             );
             // The subscribers of a nats-server pass over the routed copy too, and get theirs from its stream.
-            if qos > 0 && self.router.accounts[account].foreign_mqtt_stores > 0 {
+            if qos > 0 && self.router.accounts[account].services.has_mqtt_store() {
                 let subject = &[QUEUED_PREFIX, parts.subject].concat();
                 self.route_parts(io, account, origin, Parts { subject, reply: b"", ..parts });
             }

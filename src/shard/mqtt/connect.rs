@@ -77,6 +77,14 @@ impl Shard {
                 return self.fail_mqtt_client(slot, &Fault(reason, format!("the will is refused: {reason:?}")));
             }
         };
+        self.open_link(account);
+        // A will would stay in the link when its client has gone, and there is nobody to suspend then.
+        if will.is_some() && self.local.mqtt.link(account).is_choked(self.local.now) {
+            return self.fail_mqtt_client(
+                slot,
+                &Fault(Reason::ServerUnavailable, "too much waits for the stream $MQTT".into()),
+            );
+        }
         let (settings, now) = (&self.config.mqtt, self.local.now);
         let window = receive_max.unwrap_or(u16::MAX).min(settings.max_ack_pending());
         let of_v3 = settings.session_expiry.map_or(FOREVER_S, |time| time.as_secs().clamp(1, FOREVER_S.into()) as u32);
@@ -102,7 +110,6 @@ impl Shard {
         };
         client.will = will.map(Box::new);
         self.local.conns[slot].stops.add(Stop::Service);
-        self.open_link(account);
         if let Some(former) = self.local.mqtt.link(account).enrol(id, (slot, cid), now) {
             self.close(former, CloseReason::Mqtt(Reason::SessionTakenOver));
         }

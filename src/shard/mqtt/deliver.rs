@@ -45,11 +45,13 @@ impl Local {
             return false;
         }
         let (headers, payload) = message.body()[..message.size()].split_at(message.header_bytes);
-        let (marks, client) = (Marks::of(headers), self.mqtt.client(slot));
-        let mut qos = marks.qos.min(options.qos);
+        let (marks, account) = (Marks::of(headers), &self.config.access.account(self.conns[slot].account).name);
+        // What a consumer delivers has the subject and the headers with which it was stored.
+        let is_queued_by = |number| message.to.is_empty() && marks.is_queued_by(number, account, message.subject);
+        let (client, mut qos) = (self.mqtt.client(slot), marks.qos.min(options.qos));
         let is_queued = match (&sub.queue, client.session) {
-            (Some(group), _) => marks.qos > 0 && marks.is_queued_by(link::hash(group)),
-            (None, Some(session)) => qos > 0 && marks.is_queued_by(session.store),
+            (Some(group), _) => marks.qos > 0 && is_queued_by(link::hash(group)),
+            (None, Some(session)) => qos > 0 && is_queued_by(session.store),
             (None, None) => false,
         };
         if is_queued {

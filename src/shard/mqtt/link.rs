@@ -49,6 +49,8 @@ pub(super) enum Presence {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) id: u64,
+    /// In the inbox of its lookups. Clients get to see the other id.
+    pub(super) lookup_id: u64,
     pub(super) subjects: Subjects,
     /// Its own subscriptions, each with the account that it is in.
     pub(super) subs: Vec<(Inbox, AccountNo, SubSlot)>,
@@ -158,9 +160,10 @@ impl Entry {
 }
 
 impl Link {
-    pub(super) fn new(id: u64, account: &AccountFacts) -> Self {
+    pub(super) fn new([id, lookup_id]: [u64; 2], account: &AccountFacts) -> Self {
         Self {
             id,
+            lookup_id,
             subjects: Subjects::of(&account.name),
             subs: Vec::new(),
             reply_key: None,
@@ -201,6 +204,10 @@ impl Link {
 
     pub(super) fn is_late(&self, now: u64) -> bool {
         self.clock.waits_since.is_some_and(|since| now >= since + LATE_NS)
+    }
+
+    pub(super) fn is_choked(&self, now: u64) -> bool {
+        self.bytes > LINK_BYTES_MAX && self.is_late(now)
     }
 
     pub(super) fn update_gauges(&mut self, now: u64) {
@@ -329,7 +336,7 @@ impl Local {
         entry.operation.session = client.session.map_or(0, |session| session.number);
         let (backlog, is_publish) = (&mut client.backlog, entry.is_publish());
         let is_prompt = entry.is_local && backlog.publishes == 0;
-        backlog.bytes += entry.bytes;
+        (backlog.entries, backlog.bytes) = (backlog.entries + 1, backlog.bytes + entry.bytes);
         backlog.publishes += usize::from(is_publish);
         // A client with a clean session is not held up by the fetches and discards that wait for a majority.
         let is_too_much = backlog.bytes > CLIENT_BYTES_MAX || link.bytes > LINK_BYTES_MAX && is_publish && !is_prompt;
@@ -350,7 +357,7 @@ impl Local {
         let is_there = self.has(entry.slot, entry.operation.cid);
         let Some(client) = self.mqtt.clients.get_mut(&entry.slot).filter(|_| is_there) else { return false };
         let backlog = &mut client.backlog;
-        backlog.bytes -= entry.bytes;
+        (backlog.entries, backlog.bytes) = (backlog.entries - 1, backlog.bytes - entry.bytes);
         backlog.publishes -= usize::from(entry.is_publish());
         if backlog.bytes <= CLIENT_BYTES_MAX / 2 && std::mem::take(&mut backlog.is_suspended) {
             self.resume(entry.slot, Stop::Service);

@@ -1,7 +1,7 @@
 //! Whether an account has a store. The first link that finds none creates it, as a client of JetStream's API.
 //!
-//! Without a store, publishes are acknowledged unstored. So one is taken to be absent only if JetStream says so, or if there is no
-//! JetStream in reach and has been no store. Silence may be an election.
+//! Without a store, publishes are acknowledged unstored. So one that has been heard is never taken to be absent. Another is only if
+//! JetStream says so, or there is none in reach. Silence may be an election, or a route that is not up yet.
 
 use serde_json::{Value, json};
 
@@ -11,8 +11,8 @@ use super::publish::Parts;
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::io::Io;
+use crate::shard::routing::account::Account;
 use crate::wire::mqtt::link::{PUBLISH_PREFIX, STREAM, STREAM_MARK};
-use crate::wire::mqtt::reply;
 
 const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
 /// How long a store is taken to be absent, unless it is heard of.
@@ -31,8 +31,15 @@ impl Shard {
             return;
         }
         link.clock.next_lookup = now + LOOKUP_INTERVAL_NS;
-        let may_be_elsewhere = link.presence == Presence::Present && self.config.has_other_servers;
-        if !self.ask_api(io, account, "INFO", b"") && !self.has_own_jetstream(account) && !may_be_elsewhere {
+        let system = self.config.access.system_account().map(|system| &self.router.accounts[system]);
+        let is_cut_off = self.config.mqtt.is_routed && !system.is_some_and(Account::has_neighbours);
+        let has_jetstream = match self.config.mqtt.creates_stream {
+            true => self.has_own_jetstream(account),
+            false => self.router.accounts[account].services.has_jetstream(),
+        };
+        if has_jetstream {
+            self.ask_api(io, account, "INFO", b"");
+        } else if self.config.mqtt.creates_stream || !is_cut_off {
             self.note_absence(account, false);
         }
     }
@@ -41,16 +48,15 @@ impl Shard {
         self.config.mqtt.creates_stream && self.config.access.account(account).storage.is_some()
     }
 
-    /// Returns whether anybody listens.
-    fn ask_api<I: Io>(&mut self, io: &mut I, account: AccountNo, call: &str, payload: &[u8]) -> bool {
+    fn ask_api<I: Io>(&mut self, io: &mut I, account: AccountNo, call: &str, payload: &[u8]) {
         let link = self.local.mqtt.link(account);
-        let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), format!("{}{:x}", reply::PREFIX, link.id));
+        let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), format!("_INBOX.{:x}", link.lookup_id));
         self.listen_for_link(account, account, Inbox::Lookup, || inbox.clone().into_bytes());
         self.send_for_link(
             io,
             account,
             Parts { subject: subject.as_bytes(), reply: inbox.as_bytes(), headers: b"", payload },
-        )
+        );
     }
 
     /// Takes an answer of the API.
@@ -77,8 +83,7 @@ impl Shard {
                     "deny_purge": true,
                     "metadata": {STREAM_MARK.0: STREAM_MARK.1},
                 });
-                self.ask_api(io, account, "CREATE", config.to_string().as_bytes());
-                return;
+                return self.ask_api(io, account, "CREATE", config.to_string().as_bytes());
             }
             Some(number) if !is_of_creation || number == NAME_IN_USE || error["code"] == UNAVAILABLE => return,
             Some(_) => error["description"].as_str().unwrap_or_default(),
@@ -93,8 +98,10 @@ impl Shard {
     }
 
     fn note_absence(&mut self, account: AccountNo, is_fault: bool) {
-        self.close_clients(account, |client| client.session.is_some());
         let (link, until) = (self.local.mqtt.link(account), self.local.now + ABSENCE_NS);
+        if link.presence == Presence::Present {
+            return;
+        }
         (link.presence, link.clock.waits_since) = (Presence::Absent { until, is_fault }, None);
         link.begin_round(Vec::new());
         self.local.mqtt.active.insert(account);

@@ -124,6 +124,7 @@ struct Session {
 /// What a client has waiting in its link.
 #[derive(Debug, Default)]
 struct Backlog {
+    entries: usize,
     bytes: usize,
     /// Publishes, and acknowledgements that must not overtake those.
     publishes: usize,

@@ -2,9 +2,9 @@
 
 use prost::Message;
 
+use super::Inbox;
 use super::link::{LATE_NS, Link, Presence, Then};
 use super::publish::Parts;
-use super::{Client, Inbox};
 use crate::auth::AccountNo;
 use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
@@ -94,13 +94,13 @@ impl Shard {
         let (subject, is_overdue) = (link.subjects.store(), link.clock.waits_since.is_some());
         let mut is_ping = link.next_ping().is_some_and(|due| due <= now);
         let calendar = io.calendar() - io.now() as i64 + now as i64;
-        let (mut is_heard, is_lookup_due) = (true, is_ping && is_overdue);
+        let mut is_lookup_due = is_ping && is_overdue;
         while let Some(frame) = self.local.mqtt.link(account).next_frame((now, calendar), std::mem::take(&mut is_ping))
         {
             let parts = Parts { subject: &subject, reply: b"", headers: b"", payload: &frame };
-            is_heard &= self.send_for_link(io, self.carrier_of(account), parts);
+            is_lookup_due |= !self.send_for_link(io, self.carrier_of(account), parts);
         }
-        if is_lookup_due || !is_heard {
+        if is_lookup_due {
             self.look_for_store(io, account);
         }
     }
@@ -137,7 +137,12 @@ impl Shard {
         tracing::warn!(
             "MQTT: the stream $MQTT of account '{name}' does not answer; clients that depend on it are closed"
         );
-        self.close_clients(account, |it| it.session.is_some() || it.connect.is_some() || it.backlog.publishes > 0);
+        for slot in Vec::from_iter(self.local.mqtt.link(account).by_cid.values().copied()) {
+            let client = self.local.mqtt.client(slot);
+            if client.session.is_some() || client.connect.is_some() || client.backlog.publishes > 0 {
+                self.close(slot, CloseReason::Mqtt(Reason::ServerUnavailable));
+            }
+        }
         let mut owed = Vec::new();
         for entry in Vec::from_iter(std::iter::from_fn(|| self.local.mqtt.link(account).pop_any())) {
             match (&entry.operation.action, &entry.then) {
@@ -156,15 +161,6 @@ impl Shard {
         owed.into_iter().for_each(|entry| link.push(entry));
         self.begin_listening_for_link(account);
         self.local.begin_round(account);
-    }
-
-    /// Closes some clients of an account for want of its store.
-    pub(super) fn close_clients(&mut self, account: AccountNo, is_meant: impl Fn(&Client) -> bool) {
-        for slot in Vec::from_iter(self.local.mqtt.link(account).by_cid.values().copied()) {
-            if is_meant(self.local.mqtt.client(slot)) {
-                self.close(slot, CloseReason::Mqtt(Reason::ServerUnavailable));
-            }
-        }
     }
 
     /// Tells all other links of the account who has connected.
@@ -203,7 +199,8 @@ impl Shard {
     /// Makes sure that an account has a link.
     pub(super) fn open_link(&mut self, account: AccountNo) {
         if !self.local.mqtt.links.contains_key(&account) {
-            let mut link = Link::new(self.router.rng.u64(..), self.config.access.account(account));
+            let mut link =
+                Link::new([self.router.rng.u64(..), self.router.rng.u64(..)], self.config.access.account(account));
             if self.config.access.system_account().is_none() {
                 link.presence = Presence::Absent { until: u64::MAX, is_fault: false };
             }
@@ -271,10 +268,13 @@ impl Local {
     pub(super) fn begin_round(&mut self, account: AccountNo) {
         let mut attachments = Vec::new();
         for (cid, slot) in self.mqtt.link(account).by_cid.clone() {
-            attachments.extend(self.mqtt.client(slot).session.map(|it| Attachment {
+            let client = self.mqtt.client(slot);
+            let open_max = (client.window.len() + client.backlog.entries) as u64;
+            attachments.extend(client.session.map(|it| Attachment {
                 cid,
                 session: it.number,
                 next: it.next,
+                open_max,
             }));
             self.fetch_again(slot);
         }

@@ -43,6 +43,11 @@ impl Window {
         packet_id <= self.queue_ids
     }
 
+    /// Those in flight, and those that wait.
+    pub(super) fn len(&self) -> usize {
+        self.in_flight.len() + self.waiting.len()
+    }
+
     pub(super) fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }

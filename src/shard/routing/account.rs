@@ -194,8 +194,7 @@ pub(crate) struct Account {
     /// Subjects that the service wants to know the interest in; `None` where it never has.
     watched: Option<Box<Watched>>,
     acks: AckChoosers,
-    /// Other servers that want `$MQTT.msgs.>`: a nats-server keeps sessions of MQTT there, or behind them.
-    pub(crate) foreign_mqtt_stores: usize,
+    pub(crate) services: remote::RemoteServices,
 }
 
 /// Counts those who tell acknowledgements apart.

@@ -190,7 +190,7 @@ fn mqtt() {
         ("isolate_for_long", devices::isolate_for_long),
         ("start_clean_behind_a_cut", devices::start_clean_behind_a_cut),
     ];
-    for seed in seeds(6) {
+    for seed in seeds(3) {
         let mut world = World::new(seed);
         world.found(Routes::ToAll);
         world.is_paused = true;

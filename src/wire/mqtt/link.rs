@@ -121,6 +121,9 @@ pub(crate) struct Attachment {
     /// The connection has got the messages with lower numbers.
     #[prost(uint64, tag = 3)]
     pub(crate) next: u64,
+    /// The store has answered the completion of all but so many.
+    #[prost(uint64, tag = 4)]
+    pub(crate) open_max: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

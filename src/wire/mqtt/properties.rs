@@ -4,6 +4,7 @@
 //! is not, [`VERBATIM`] has all of them for receivers of MQTT.
 
 use data_encoding::BASE64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::link::Publication;
 use super::{Cursor, Reason, is_text, put_binary, put_length, topic};
@@ -180,14 +181,26 @@ const HASH_BYTES: usize = 17;
 
 /// The headers of a message, with a note that a store has queued it for its sessions, and for these shared subscriptions. They pass over
 /// the copy that is routed. It names as many as `max_payload` has room for, since other servers would close their link.
-pub(crate) fn mark_queued(message: &Publication, store: u64, groups: &[u64], max_payload: usize) -> Vec<u8> {
-    let Publication { headers, payload, .. } = message;
+pub(crate) fn mark_queued(
+    account: &str,
+    message: &Publication,
+    store: u64,
+    groups: &[u64],
+    max_payload: usize,
+) -> Vec<u8> {
+    let Publication { subject, headers, payload, .. } = message;
     let room = max_payload.saturating_sub(headers.len() + payload.len() + MARK_BYTES);
     let named = std::iter::once(&store).chain(groups.iter().take(1 + room / HASH_BYTES));
+    let named = named.map(|number| mark(*number, account, subject));
     let mut out = headers.strip_suffix(b"\r\n").unwrap_or(headers).to_vec();
     put_field(&mut out, QUEUED, Vec::from_iter(named.map(|number| format!("{number:x}"))).join(" ").as_bytes());
     out.extend_from_slice(b"\r\n");
     out
+}
+
+/// A copy of the message in another account or on another subject is in no queue, so the mark does not hold there.
+fn mark(number: u64, account: &str, subject: &[u8]) -> u64 {
+    xxh3_64_with_seed(subject, xxh3_64_with_seed(account.as_bytes(), number))
 }
 
 /// What the headers of a message say to those who deliver it.
@@ -222,8 +235,10 @@ impl<'a> Marks<'a> {
 
     /// Whether [`mark_queued`] has named this store or group.
     #[inline]
-    pub(crate) fn is_queued_by(&self, number: u64) -> bool {
-        let is_meant = |text| str::from_utf8(text).is_ok_and(|text| u64::from_str_radix(text, 16) == Ok(number));
+    pub(crate) fn is_queued_by(&self, number: u64, account: &str, subject: &[u8]) -> bool {
+        let is_meant = |text| {
+            str::from_utf8(text).is_ok_and(|text| u64::from_str_radix(text, 16) == Ok(mark(number, account, subject)))
+        };
         !self.queued.is_empty() && self.queued.split(|byte| *byte == b' ').any(is_meant)
     }
 }

@@ -7,7 +7,7 @@
 use data_encoding::BASE64URL_NOPAD;
 use ring::hmac;
 
-pub(crate) const PREFIX: &str = "_INBOX.mqtt.";
+const PREFIX: &str = "_INBOX.mqtt.";
 const SIGNATURE_BYTES: usize = 12;
 
 /// Whom an answer is for, and as what.

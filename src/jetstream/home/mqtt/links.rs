@@ -136,8 +136,9 @@ impl SessionStore {
         round.operations.extend(frame.operations);
         link.record.exceptions.retain(|number, _| *number >= frame.oldest);
         self.links.activate(frame.link);
-        for Attachment { cid, session, next } in frame.attachments {
-            if self.sessions.get(session).is_some_and(|it| it.owner == (frame.link, cid) && it.is_connected) {
+        for Attachment { cid, session, next, open_max } in frame.attachments {
+            let own = self.sessions.get(session).filter(|it| it.owner == (frame.link, cid) && it.is_connected);
+            if own.is_some_and(|it| it.queue.agrees_with(next, open_max)) {
                 self.attach(session, next);
             } else {
                 self.displace((frame.link, cid));

@@ -185,6 +185,7 @@ impl Work<'_, '_> {
         let session = self.store.sessions.get_mut(number).expect("the caller has found it");
         let (owner, was_connected) = (session.owner, session.is_connected);
         (session.is_connected, session.is_attached, session.is_ready) = (false, false, false);
+        session.queue.attach(0);
         self.store.links.get_mut(owner.0).into_iter().for_each(|link| _ = link.sessions.remove(&number));
         if was_connected && is_told {
             self.store.displace(owner);

@@ -213,15 +213,25 @@ impl Work<'_, '_> {
 
     /// Routes a message that has no connection to do that, when it is committed.
     pub(super) fn route(&mut self, publication: &Publication, answer: &Answer) {
-        let Publication { subject, reply, headers, payload, .. } = publication;
-        let marked = answer.is_queued.then(|| {
-            properties::mark_queued(publication, self.store.id, &answer.groups, self.context.server.max_payload)
-        });
-        let (letter, headers) = (
-            Letter { reply, ..Letter::publication(self.store.account, subject) },
-            marked.as_deref().unwrap_or(headers),
-        );
-        self.writer.agenda.answers.push_message(self.context, self.of, self.store.pending, &letter, headers, payload);
+        let Publication { subject, headers, payload, .. } = publication;
+        let (name, max_payload) = (&self.writer.streams[self.of].account_name, self.context.server.max_payload);
+        let marked = answer
+            .is_queued
+            .then(|| properties::mark_queued(name, publication, self.store.id, &answer.groups, max_payload));
+        // A nats-server with sessions of its own takes it there.
+        let for_stream = (Marks::of(headers).qos > 0).then(|| [QUEUED_PREFIX, subject].concat());
+        let copies = std::iter::once((&subject[..], marked.as_deref().unwrap_or(headers)));
+        for (subject, headers) in copies.chain(for_stream.as_deref().zip(Some(&headers[..]))) {
+            let letter = Letter::publication(self.store.account, subject);
+            self.writer.agenda.answers.push_message(
+                self.context,
+                self.of,
+                self.store.pending,
+                &letter,
+                headers,
+                payload,
+            );
+        }
     }
 
     /// Takes a publish to [`PUBLISH_PREFIX`], and acknowledges it as a stream does.

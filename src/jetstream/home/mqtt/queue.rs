@@ -72,6 +72,13 @@ impl Queue {
         self.entries.iter().map(|entry| entry.seq)
     }
 
+    /// Whether a connection can have got the messages below this number, and have no more open. If not, a volume was restored under it.
+    pub(super) fn agrees_with(&self, next: u64, open_max: u64) -> bool {
+        let sent = next.saturating_sub(self.floor) as usize;
+        sent <= self.len()
+            && self.entries.range(..sent).filter(|it| it.state != State::Completed).count() as u64 <= open_max
+    }
+
     /// A connection goes on that has got the messages below this number. Returns the numbers of those that it is to release.
     pub(super) fn attach(&mut self, next: u64) -> Vec<u64> {
         self.sent = (next.saturating_sub(self.floor) as usize).min(self.entries.len());
@@ -184,6 +191,8 @@ mod tests {
         let again =
             [(first + 1, State::Queued, true), (first + 3, State::Received, true), (first + 4, State::Queued, false)];
         assert_eq!(sent(&mut next, 9), again);
+        let claims = [(first + 4, 2), (first + 4, 1), (first + 6, 9)];
+        assert_eq!(claims.map(|(got, open_max)| next.agrees_with(got, open_max)), [true, false, false]);
         assert_eq!((next.attach(first + 4), sent(&mut next, 2)), (vec![first + 3], vec![]));
     }
 }

@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::Work;
 use super::operations::Later;
+use crate::base::subject::{has_wildcard, matches};
 use crate::storage::log::Pending;
 use crate::storage::store::{ReadError, Search};
 use crate::wire::mqtt::link::{FRAME_BYTES, Fetch, Publication, Retained};
@@ -14,6 +15,8 @@ pub(super) const RETAINED_PREFIX: &[u8] = b"$MQTT.rmsgs.";
 const LOOKS_MAX: usize = 4096;
 /// The fetches of a link wait for so many reads at once.
 const READS_MAX: usize = 32;
+/// A match is often followed by others, and reading so many messages costs less than one search among many subjects.
+const GUESSES: u8 = 16;
 
 /// A fetch that is under way.
 #[derive(Debug)]
@@ -25,6 +28,8 @@ pub(super) struct Fetching {
     after: Pending,
     found: Vec<Publication>,
     found_bytes: usize,
+    /// So many more messages are read before it searches again.
+    guesses: u8,
 }
 
 impl Fetching {
@@ -35,7 +40,7 @@ impl Fetching {
             from: fetch.from.max(1),
             ..fetch.clone()
         };
-        Self { cid, operation, fetch, after, found: Vec::new(), found_bytes: 0 }
+        Self { cid, operation, fetch, after, found: Vec::new(), found_bytes: 0, guesses: 0 }
     }
 }
 
@@ -77,14 +82,24 @@ impl Work<'_, '_> {
         let (filter, fetch) = ([RETAINED_PREFIX, &fetching.fetch.pattern].concat(), &mut fetching.fetch);
         while *left > 0 && fetching.found_bytes < FRAME_BYTES {
             *left -= 1;
-            let seq = match self.context.store.first_match(self.of, &filter, &mut fetch.from) {
+            let next =
+                self.context.store.stream(self.of).filter(|_| fetching.guesses > 0).map(|it| it.next_live(fetch.from));
+            let found =
+                next.map_or_else(|| self.context.store.first_match(self.of, &filter, &mut fetch.from), Search::Found);
+            let seq = match found {
                 Search::Found(seq) | Search::Failed(ReadError::Damaged(seq)) if seq <= fetch.upto => seq,
                 Search::Later | Search::Failed(ReadError::Device(_)) => return Err(Later),
                 _ => return Ok(true),
             };
-            if let Some(message) = self.get(seq, RETAINED_PREFIX)? {
+            let message = self.get(seq, RETAINED_PREFIX)?.filter(|message| matches(&fetch.pattern, &message.subject));
+            fetching.guesses = fetching.guesses.saturating_sub(1);
+            if let Some(message) = message {
                 fetching.found_bytes += message.encoded_len();
                 fetching.found.push(message);
+                if !has_wildcard(&fetch.pattern) {
+                    return Ok(true);
+                }
+                fetching.guesses = GUESSES;
             }
             fetch.from = seq + 1;
         }

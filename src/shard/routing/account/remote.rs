@@ -136,7 +136,39 @@ pub(crate) struct JournalEntry {
     pub(crate) by: i64,
 }
 
+/// What other servers offer, by the patterns that they want. A look-up could not tell those from a subscriber of `>`.
+#[derive(Debug, Default)]
+pub(crate) struct RemoteServices {
+    mqtt_stores: i64,
+    jetstream_calls: i64,
+}
+
+impl RemoteServices {
+    fn count(&mut self, holder: &Holder, key: &[u8], by: i64) {
+        if key.strip_prefix(QUEUED_PREFIX) == Some(b">") {
+            self.mqtt_stores += by;
+        } else if key.starts_with(b"$JS.API.") && matches!(holder.descriptor.side, Side::Route | Side::Gateway) {
+            self.jetstream_calls += by;
+        }
+    }
+
+    /// Whether a nats-server keeps sessions of MQTT.
+    pub(crate) fn has_mqtt_store(&self) -> bool {
+        self.mqtt_stores > 0
+    }
+
+    /// Whether a server of the cluster or the super-cluster has JetStream.
+    pub(crate) fn has_jetstream(&self) -> bool {
+        self.jetstream_calls > 0
+    }
+}
+
 impl Account {
+    /// Whether another server has told of any interest.
+    pub(crate) fn has_neighbours(&self) -> bool {
+        !self.holders.is_empty()
+    }
+
     /// The weight of another server's interest in `key` changes.
     pub(crate) fn neighbour_interest(&mut self, holder: &Arc<Holder>, key: &[u8], old: u32, new: u32) {
         let number = holder.number;
@@ -150,9 +182,7 @@ impl Account {
             self.acks.choosy -= is_choosy();
             self.holders.remove(&number);
         }
-        if key.strip_prefix(QUEUED_PREFIX) == Some(b">") {
-            self.foreign_mqtt_stores = self.foreign_mqtt_stores + usize::from(new > 0) - usize::from(old > 0);
-        }
+        self.services.count(holder, key, i64::from(new > 0) - i64::from(old > 0));
         self.replace(key, |weight| Target::Neighbour { holder: number, weight }, old, new);
         let (pattern, queue) = split_key(key);
         self.update_memo(pattern, queue, |_| false);
