@@ -10,6 +10,7 @@
 
 mod arguments;
 mod check;
+mod converted;
 mod flags;
 mod generate;
 mod help;

@@ -28,7 +28,7 @@ pub(crate) fn entry(name: &str, seq: u64, time: i64, payload: &str) -> Vec<u8> {
     entry_with_headers(name, seq, time, "", payload)
 }
 
-fn entry_with_headers(name: &str, seq: u64, time: i64, headers: &str, payload: &str) -> Vec<u8> {
+pub(crate) fn entry_with_headers(name: &str, seq: u64, time: i64, headers: &str, payload: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for number in
         [name.len() as u64, ((time << 1) ^ (time >> 63)) as u64, seq, headers.len() as u64, payload.len() as u64]
@@ -43,7 +43,7 @@ fn consumer(name: &str, durable: &str) -> Vec<u8> {
 }
 
 /// An archive in uncompressed frames of S2.
-fn chunks(entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
+pub(crate) fn chunks(entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let framed = |data: &[u8]| {
         let head = ((data.len() as u32 + 4) << 8) | 1;
         let checksum = crc32c::crc32c(data).rotate_right(15).wrapping_add(0xa282_ead8);

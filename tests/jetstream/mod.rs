@@ -2,7 +2,7 @@
 
 mod account_purge;
 mod answers;
-mod archives;
+pub(crate) mod archives;
 mod async_streams;
 mod audit;
 mod backups;

@@ -1,11 +1,13 @@
 //! MQTT, mostly with hand-made packets; `libraries` has the clients that people use.
 
 mod access;
+mod backups;
 mod device;
 mod failover;
 mod libraries;
 mod load;
 mod messages;
+mod moving;
 mod neighbours;
 mod sessions;
 

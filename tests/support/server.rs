@@ -397,7 +397,9 @@ impl Server {
     }
 
     pub(crate) fn mqtt_addr(&self) -> SocketAddr {
-        self.mqtt_addr.expect("this server was started without a port for MQTT")
+        // The file of nats-server does not name it.
+        let in_log = || self.stderr().rsplit_once("clients on mqtt://")?.1.split_whitespace().next()?.parse().ok();
+        self.mqtt_addr.or_else(in_log).expect("this server was started without a port for MQTT")
     }
 
     /// The URL of the monitoring port.

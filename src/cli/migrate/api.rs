@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::client::Client;
 use super::error::{Cause, Error, Result, retry, unless};
-use crate::jetstream::api::archive::Place;
+use crate::jetstream::api::archive::{ArchiveEntry, Place};
 use crate::jetstream::api::config::origins::StreamSource;
 use crate::jetstream::api::errors::{CONSUMER_NOT_FOUND, STREAM_NOT_FOUND, UNAVAILABLE};
 use crate::jetstream::api::time::WireTime;
@@ -103,6 +103,13 @@ struct Page<T> {
     consumers: Option<Vec<T>>,
     /// Those whose servers have not answered.
     missing: Option<Vec<String>>,
+}
+
+impl StoredMessage {
+    pub(super) fn entry(&self) -> ArchiveEntry<'_> {
+        let Self { seq, time, ref subject, ref headers, ref payload } = *self;
+        ArchiveEntry { name: subject.as_bytes(), time: time.0.unwrap_or(0), seq, headers, payload }
+    }
 }
 
 impl Client {

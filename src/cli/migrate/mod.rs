@@ -11,6 +11,7 @@
 //! | `switch.rs`, `consumers.rs` | handing it over |
 //! | `starts.rs`, `sources.rs` | positions that the origin does not tell: of consumers, and of sources |
 //! | `holders.rs` | what an interest stream keeps for copies that are switched later |
+//! | `mqtt.rs` | the streams of MQTT, which are converted |
 //! | `settings.rs` | its configurations on the way |
 //! | `forward.rs` | publishers that are still at the origin |
 //! | `probe.rs` | other migrations, and links between the sides |
@@ -25,6 +26,7 @@ mod error;
 mod forward;
 mod holders;
 mod login;
+mod mqtt;
 mod plan;
 mod probe;
 mod reader;
@@ -52,10 +54,12 @@ use self::client::Client;
 use self::copy::Transfer;
 use self::error::{Cause, Result};
 use self::forward::Forwarder;
+use self::mqtt::MqttPlan;
 use self::plan::{Stage, StreamPlan};
 use self::probe::Probe;
 use self::settings::needs_fence;
 use crate::cli::store_tool::describe::count;
+use crate::wire::mqtt::link::STREAM;
 
 /// The first version of nats-server whose streams have metadata, in which a fence is recorded.
 const OLDEST_ORIGIN: [u32; 2] = [2, 10];
@@ -85,7 +89,8 @@ impl<'a> Migration<'a> {
         if target.info().leat.is_empty() {
             return Err("the server of --to is no Leat".into());
         }
-        if origin.info().server_id == target.info().server_id {
+        // The import of a cluster leaves the streams of MQTT as they were.
+        if origin.info().server_id == target.info().server_id && arguments.streams != [STREAM] {
             return Err("--from and --to name the same server".into());
         }
         if !origin.info().is_at_least(OLDEST_ORIGIN) {
@@ -104,28 +109,33 @@ impl<'a> Migration<'a> {
     }
 
     async fn run(&self) -> Result<()> {
-        let (step, plans) = (self.arguments.step, self.plan().await?);
-        say(format_args!("Plan for {}:", count(plans.len() as u64, "stream")));
+        let (step, (plans, mqtt)) = (self.arguments.step, self.plan().await?);
+        let mqtt = mqtt.as_ref();
+        let names = Vec::from_iter(plans.iter().map(|plan| plan.name.clone()).chain(mqtt.map(|_| STREAM.to_owned())));
+        say(format_args!("Plan for {}:", count(names.len() as u64, "stream")));
         plans.iter().for_each(|plan| say(format_args!("{plan}")));
-        let blocked: Vec<_> = plans.iter().filter(|plan| !plan.obstacles.is_empty()).map(|plan| &*plan.name).collect();
+        mqtt.iter().for_each(|plan| say(format_args!("{plan}")));
+        let blocked = plans.iter().filter(|plan| !plan.obstacles.is_empty()).map(|plan| &*plan.name);
+        let blocked = Vec::from_iter(blocked.chain(mqtt.filter(|plan| !plan.obstacles.is_empty()).map(|_| STREAM)));
         if !blocked.is_empty() && step != Step::Cancel {
             return Err(format!("cannot move {}: see the plan, or use --except", blocked.join(", ")).into());
         }
         if step == Step::Plan {
             return Ok(());
         }
-        let wants_forwarding = step == Step::Switch && !self.arguments.no_forward;
-        let names = plans.iter().map(|plan| plan.name.clone()).collect();
+        let wants_forwarding = step == Step::Switch && !self.arguments.no_forward && !plans.is_empty();
         let probe = Probe::claim(&self.target, names, wants_forwarding.then_some(&self.origin)).await?;
         match step {
             Step::Plan | Step::Copy => self.copy(&plans).await,
-            Step::Cancel => self.cancel(&plans).await,
-            Step::Switch if wants_forwarding && !probe.is_linked() => self.switch_and_forward(&plans, &probe).await,
+            Step::Cancel => self.cancel(&plans, mqtt).await,
+            Step::Switch if wants_forwarding && !probe.is_linked() => {
+                self.switch_and_forward(&plans, mqtt, &probe).await
+            }
             Step::Switch => {
                 if probe.is_linked() {
                     say(format_args!("{LINKED}"));
                 }
-                self.switch(&plans, None).await
+                self.switch(&plans, mqtt, None).await
             }
         }
     }
@@ -155,7 +165,7 @@ impl<'a> Migration<'a> {
     }
 
     /// Streams whose publishers wait already come first.
-    async fn switch(&self, plans: &[StreamPlan], forwarder: Option<&Forwarder>) -> Result<()> {
+    async fn switch(&self, plans: &[StreamPlan], mqtt: Option<&MqttPlan>, forwarder: Option<&Forwarder>) -> Result<()> {
         for plan in plans.iter().filter(|plan| plan.stage == Stage::Switched) {
             if let Some(forwarder) = forwarder.filter(|_| plan.origin.is_fenced()) {
                 forwarder.forward(&plan.name, forwarder.hold(&plan.config).await);
@@ -173,17 +183,20 @@ impl<'a> Migration<'a> {
         for mut transfer in self.copy_all(others).await? {
             transfer.switch(self.arguments, forwarder).await.map_err(|error| error.about(&transfer.plan.name))?;
         }
+        if let Some(plan) = mqtt {
+            self.switch_mqtt(plan).await.map_err(|error| error.about(STREAM))?;
+        }
         say(format_args!("All streams are switched"));
         Ok(())
     }
 
     /// The streams that are switched are forwarded even if another one fails.
-    async fn switch_and_forward(&self, plans: &[StreamPlan], probe: &Probe) -> Result<()> {
+    async fn switch_and_forward(&self, plans: &[StreamPlan], mqtt: Option<&MqttPlan>, probe: &Probe) -> Result<()> {
         let forwarder = Forwarder::start(&self.origin, &self.target).await?;
         for plan in plans.iter().filter(|plan| needs_fence(&plan.config)) {
             forwarder.check(&plan.config).await.map_err(|error| error.about(&plan.name))?;
         }
-        let outcome = self.switch(plans, Some(&forwarder)).await;
+        let outcome = self.switch(plans, mqtt, Some(&forwarder)).await;
         if forwarder.streams().is_empty() {
             return outcome;
         }
@@ -229,7 +242,10 @@ impl<'a> Migration<'a> {
         }
     }
 
-    async fn cancel(&self, plans: &[StreamPlan]) -> Result<()> {
+    async fn cancel(&self, plans: &[StreamPlan], mqtt: Option<&MqttPlan>) -> Result<()> {
+        if let Some(plan) = mqtt {
+            self.cancel_mqtt(plan).await.map_err(|error| error.about(STREAM))?;
+        }
         let is_served_by_leat = |plan: &&StreamPlan| matches!(plan.stage, Stage::Switched | Stage::Conflict);
         for StreamPlan { name, stage, .. } in plans.iter().filter(|plan| !is_served_by_leat(plan)) {
             if *stage != Stage::New {

@@ -9,6 +9,7 @@ use indicatif::HumanBytes;
 use super::api::{ConsumerInfo, StreamInfo};
 use super::consumers::PAUSING;
 use super::error::Result;
+use super::mqtt::{self, MqttPlan};
 use super::settings::{local_origins, needs_fence, unknown_fields};
 use super::starts::skippable;
 use super::{Migration, probe};
@@ -17,6 +18,8 @@ use crate::cli::store_tool::describe::count;
 use crate::jetstream::api::config::consumer::DeliverPolicy;
 use crate::jetstream::api::config::consumer_rules::ConsumerCeilings;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
+use crate::jetstream::conversion::Part;
+use crate::wire::mqtt::link::{STREAM, STREAM_MARK};
 
 /// Streams that are looked at at once.
 const BATCH: usize = 32;
@@ -49,14 +52,24 @@ pub(super) struct StreamPlan {
 }
 
 impl Migration<'_> {
-    /// The streams that the arguments name, each after those that it copies.
-    pub(super) async fn plan(&self) -> Result<Vec<StreamPlan>> {
+    /// The streams that the arguments name, each after those that it copies; and MQTT, if they name that.
+    pub(super) async fn plan(&self) -> Result<(Vec<StreamPlan>, Option<MqttPlan>)> {
         let (only, except) = (&self.arguments.streams, &self.arguments.except);
         let mut names = self.origin.stream_names(None).await?;
+        let has_mqtt = mqtt::join(&mut names);
         if let Some(unknown) = only.iter().chain(except).find(|name| !names.contains(name)) {
+            if has_mqtt && Part::of(unknown).is_some() {
+                return Err(
+                    format!("{unknown} is moved with the other streams of MQTT: name them as '{STREAM}'").into()
+                );
+            }
             return Err(format!("the origin has no stream {unknown:?}").into());
         }
         names.retain(|name| (only.is_empty() || only.contains(name)) && !except.contains(name));
+        let mqtt = match names.pop_if(|name| has_mqtt && name == STREAM) {
+            Some(_) => Some(self.plan_mqtt().await.map_err(|error| error.about(STREAM))?),
+            None => None,
+        };
         let mut plans = Vec::new();
         for batch in names.chunks(BATCH) {
             let planned =
@@ -65,7 +78,7 @@ impl Migration<'_> {
         }
         let mut plans = in_order(plans);
         note_copies(&mut plans);
-        Ok(plans)
+        Ok((plans, mqtt))
     }
 
     async fn plan_stream(&self, name: &str) -> Result<StreamPlan> {
@@ -106,6 +119,9 @@ impl Migration<'_> {
         let StreamPlan { name, config, stage, obstacles, .. } = plan;
         if *stage == Stage::Conflict {
             obstacles.push("Leat has a stream of this name that is no unfinished copy of it".to_owned());
+        }
+        if name == STREAM && config.metadata.contains_key(STREAM_MARK.0) {
+            obstacles.push(mqtt::OF_LEAT.to_owned());
         }
         if config.num_replicas > 1 && self.target.info().cluster.is_empty() {
             obstacles.push("Leat is no cluster, so its streams have one replica".to_owned());

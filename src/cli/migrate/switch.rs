@@ -220,7 +220,7 @@ pub(super) async fn release(origin: &Client, name: &str) -> Result<bool> {
 ///
 /// The answer to the update may overtake publishes that the stream has taken. A further publish queues behind them, and its
 /// refusal names the number of the last one, even before a cluster has committed that.
-async fn barrier(origin: &Client, stream: &StreamInfo) -> Result<u64> {
+pub(super) async fn barrier(origin: &Client, stream: &StreamInfo) -> Result<u64> {
     let subject = stream.fence_subject();
     let answer = retry(async |limit| origin.request(&subject, BARRIER, b"", limit).await).await?;
     let refusal = serde_json::from_slice::<Failure>(&answer.payload).map(|failure| failure.error.description);

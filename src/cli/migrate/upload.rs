@@ -16,6 +16,7 @@ use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::STREAM_NAME_IN_USE;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::feed::Reply;
+use crate::wire::client::OwnedMessage;
 
 /// An archive is sent when it has so many entries or bytes. Each waits for one flush.
 const ENTRIES_MAX: usize = 8192;
@@ -32,8 +33,15 @@ pub(super) struct Archive {
     bytes: usize,
 }
 
+/// A restore that Leat has begun.
+pub(super) struct Restore<'a> {
+    target: &'a Client,
+    call: String,
+    subject: String,
+}
+
 #[derive(Deserialize)]
-struct Restore {
+struct Begun {
     deliver_subject: String,
 }
 
@@ -51,8 +59,7 @@ impl Archive {
     }
 
     pub(super) fn add_message(&mut self, message: &StoredMessage) {
-        let StoredMessage { seq, time, ref subject, ref headers, ref payload } = *message;
-        self.add(&ArchiveEntry { name: subject.as_bytes(), time: time.0.unwrap_or(0), seq, headers, payload });
+        self.add(&message.entry());
     }
 
     pub(super) fn add_removal(&mut self, seq: u64) {
@@ -107,27 +114,61 @@ impl Archive {
     }
 }
 
+impl<'a> Restore<'a> {
+    pub(super) async fn begin(
+        target: &'a Client,
+        name: &str,
+        config: &impl Serialize,
+        limit: Duration,
+    ) -> Result<Self> {
+        let call = format!("STREAM.RESTORE.{name}");
+        match target.call_once::<Begun>(&call, &json!({ "config": config, "state": {} }), limit).await {
+            // A restore that was interrupted keeps the name for some seconds.
+            Err(error) if [STREAM_NAME_IN_USE.err_code, RESTORING].map(Cause::Refused).contains(&error.cause) => {
+                Err(Error::unavailable(error.text))
+            }
+            outcome => Ok(Self { target, call, subject: outcome?.deliver_subject }),
+        }
+    }
+
+    pub(super) async fn send(&self, bytes: &[u8], limit: Duration) -> Result<()> {
+        for chunk in bytes.chunks(chunk_bytes(self.target)) {
+            self.ask(chunk, limit).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn end(self, limit: Duration) -> Result<()> {
+        self.ask(b"", limit).await
+    }
+
+    /// Frees the name at once. If this does not arrive, Leat does so by itself.
+    pub(super) async fn cancel(self) {
+        self.target.publish(&OwnedMessage { subject: self.subject.into(), ..OwnedMessage::default() }).await;
+        let _ = self.target.flush().await;
+    }
+
+    async fn ask(&self, chunk: &[u8], limit: Duration) -> Result<()> {
+        let answer = self.target.request(&self.subject, "", chunk, limit).await?.payload;
+        if answer.is_empty() && !chunk.is_empty() {
+            return Ok(());
+        }
+        self.target.read_answer::<IgnoredAny>(&self.call, &answer).map(drop)
+    }
+}
+
 /// Creates an empty stream. Only a restore can give it the origin's time of creation, by which its copies know it.
 pub(super) async fn create(target: &Client, config: &StreamConfig, created: WireTime) -> Result<()> {
     let mut archive = Archive::new();
     archive.add_document(STATE, &json!({ "last_seq": 0, "created": created }));
-    let (bytes, call) = (archive.into_bytes(), format!("STREAM.RESTORE.{}", config.name));
+    let bytes = archive.into_bytes();
     retry(async |limit| {
         if target.find_stream(&config.name).await?.is_some() {
             return Ok(());
         }
-        let restore = match target.call_once::<Restore>(&call, &json!({ "config": config, "state": {} }), limit).await {
-            // A restore that was interrupted keeps the name for some seconds.
-            Err(error) if [STREAM_NAME_IN_USE.err_code, RESTORING].map(Cause::Refused).contains(&error.cause) => {
-                return Err(Error::unavailable(error.text));
-            }
-            outcome => outcome?,
-        };
-        for chunk in bytes.chunks(chunk_bytes(target)) {
-            target.request(&restore.deliver_subject, "", chunk, limit).await?;
-        }
-        let answer = target.request(&restore.deliver_subject, "", b"", limit).await?;
-        target.read_answer::<IgnoredAny>(&call, &answer.payload).map(drop)
+        let restore = Restore::begin(target, &config.name, config, limit).await?;
+        restore.send(&bytes, limit).await?;
+        restore.end(limit).await
     })
     .await
 }

@@ -5,7 +5,7 @@
 //! then its messages, whose names are their subjects; an entry without a name is the last one.
 //!
 //! What is made of the files of nats-server ([`super::filestore`]) has further entries, such as [`SOURCE`]. A backup
-//! that Leat sends has none of them.
+//! that Leat sends has none of them. Only that of a store of MQTT has entries that nats-server does not know (`home/mqtt/archive.rs`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -90,6 +90,13 @@ pub(crate) struct ConsumerState {
     /// How often messages came again. Those that are not pending have reached `max_deliver`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) redelivered: BTreeMap<u64, u64>,
+}
+
+impl ConsumerState {
+    /// Whether it has passed a message, and waits for no acknowledgement of that.
+    pub(crate) fn is_done_with(&self, seq: u64) -> bool {
+        seq <= self.delivered.stream_seq && !self.pending.contains_key(&seq) && !self.redelivered.contains_key(&seq)
+    }
 }
 
 /// The numbers of a delivery and of a message.

@@ -11,6 +11,8 @@ use serde::Serialize;
 
 use super::consumers::pull::status;
 use super::messages::status_of;
+use super::mqtt::archive as mqtt;
+use super::notes::{Moment, Notes, Step};
 use super::positions::ArchivedPositions;
 use super::requests::{Request, Served};
 use super::{Context, Home, Requester, Task, Timer, Timers};
@@ -71,6 +73,9 @@ struct Backup {
     window: u64,
     /// What the answer to its request waits for. No chunk may come before that answer.
     confirmed: Pending,
+    /// Of a store of MQTT: its records, until they are packed. They come before the messages.
+    records: Option<Moment>,
+    is_session_store: bool,
     /// The messages that are still to be packed.
     messages: Hold,
     /// The stream's last number when it began.
@@ -93,6 +98,8 @@ pub(super) struct BackupOptions {
     progress: BTreeMap<u32, Progress>,
     /// So do copiers.
     positions: ArchivedPositions,
+    /// And the records of a store of MQTT.
+    records: Option<Moment>,
 }
 
 /// What is told before the data.
@@ -152,7 +159,9 @@ impl Home {
         }
         let progress = context.store.progress_of_consumers(context.now, of);
         let positions = self.streams[of].intake.sourcers.positions(context.draft(of).last_seq());
-        let options = BackupOptions { request, query: StateQuery::default(), progress, positions };
+        let records =
+            self.streams[of].config.is_session_store().then(|| self.mqtt.notes.keep_moment(&context.store, of));
+        let options = BackupOptions { request, query: StateQuery::default(), progress, positions, records };
         self.begin_backup(context, raw.requester(), of, Box::new(options));
         Ok(())
     }
@@ -171,7 +180,7 @@ impl Home {
         let Ok(Some(state)) = context.store.reported_state(context.now, of, false, &mut options.query) else {
             return self.agenda.tasks.push(Task::Snapshot(requester, of, options));
         };
-        let BackupOptions { request, progress, positions, .. } = *options;
+        let BackupOptions { request, progress, positions, records, .. } = *options;
         let (last_seq, is_memory) = (state.last_seq, context.draft(of).config().is_memory());
         let others = self.backups.by_number.values();
         // A backup keeps what a stream in memory removes, and no quota counts that: so only one state of it is kept.
@@ -216,6 +225,8 @@ impl Home {
             chunk_bytes,
             window: (request.window_size.clamp(0, 32 << 20) as u64 / chunk_bytes as u64).max(1),
             confirmed: context.store.confirmation(context.now, of, Pending::NONE),
+            is_session_store: records.is_some(),
+            records,
             messages,
             last_seq,
             archive,
@@ -237,13 +248,19 @@ impl Backups {
         self.unheard.push(number);
     }
 
-    /// Goes on with those that can.
-    pub(super) fn turn(&mut self, context: &mut Context<'_>, timers: &mut Timers, around: &mut Surroundings<'_>) {
+    /// Goes on with those that can. `notes` are those of MQTT.
+    pub(super) fn turn(
+        &mut self,
+        context: &mut Context<'_>,
+        notes: &mut Notes,
+        timers: &mut Timers,
+        around: &mut Surroundings<'_>,
+    ) {
         let mut interrupted = std::mem::take(&mut self.interrupted);
         interrupted.sort_unstable();
         interrupted.dedup();
-        interrupted.into_iter().for_each(|number| self.go_on(context, number));
-        self.send_to_listeners(context, timers, around);
+        interrupted.into_iter().for_each(|number| self.go_on(context, notes, number));
+        self.send_to_listeners(context, notes, timers, around);
     }
 
     /// Ends those of a stream with a status.
@@ -264,7 +281,13 @@ impl Backups {
 
     /// Begins to send to clients that listen by now: they may subscribe when they have the answer. The subject may match
     /// the pattern by which they get all answers. So only who has subscribed to it alone is served at once.
-    fn send_to_listeners(&mut self, context: &mut Context<'_>, timers: &mut Timers, around: &mut Surroundings<'_>) {
+    fn send_to_listeners(
+        &mut self,
+        context: &mut Context<'_>,
+        notes: &mut Notes,
+        timers: &mut Timers,
+        around: &mut Surroundings<'_>,
+    ) {
         let now = context.now.tick();
         for number in std::mem::take(&mut self.unheard) {
             let Some(backup) = self.by_number.get_mut(&number) else { continue };
@@ -275,7 +298,7 @@ impl Backups {
                 || is_late && interest.is_wanted(backup.account, &backup.to)
             {
                 backup.heard_at = now;
-                self.go_on(context, number);
+                self.go_on(context, notes, number);
             } else if is_late {
                 self.end(context, number, "408 No Interest");
             } else {
@@ -286,7 +309,7 @@ impl Backups {
     }
 
     /// Packs and sends, as far as the client has acknowledged and nothing has to be read first.
-    fn go_on(&mut self, context: &mut Context<'_>, number: u32) {
+    fn go_on(&mut self, context: &mut Context<'_>, notes: &mut Notes, number: u32) {
         let Some(backup) = self.by_number.get_mut(&number) else { return };
         let of = backup.of;
         for _ in 0..SLICE {
@@ -300,8 +323,20 @@ impl Backups {
                 let line = if backup.sent > 0 { "204" } else { "" };
                 return self.end(context, number, line);
             }
+            if let Some(records) = &backup.records {
+                match notes.step(&context.store, records, |key, value| mqtt::add_note(&mut backup.archive, key, value))
+                {
+                    Step::Onward => {}
+                    Step::End => backup.records = None,
+                    Step::Lost => return self.end(context, number, "500 stream moved"),
+                }
+                continue;
+            }
             let take = |message: &Message<'_>| {
-                let Message { subject: name, time, seq, headers, payload, .. } = *message;
+                let Message { subject: name, time, seq, reply, headers, payload, .. } = *message;
+                if backup.is_session_store {
+                    mqtt::add_reply(&mut backup.archive, reply);
+                }
                 backup.archive.add(&ArchiveEntry { name, time, seq, headers, payload });
             };
             match context.store.next_held(&mut backup.messages, take) {
@@ -320,7 +355,7 @@ impl Backups {
     }
 
     /// A client has taken a chunk.
-    pub(super) fn chunk_taken(&mut self, context: &mut Context<'_>, subject: &[u8]) {
+    pub(super) fn chunk_taken(&mut self, context: &mut Context<'_>, notes: &mut Notes, subject: &[u8]) {
         let text = std::str::from_utf8(subject).unwrap_or_default();
         let mut tokens = text.rsplit('.');
         let (index, _, number) = (tokens.next(), tokens.next(), tokens.next());
@@ -330,7 +365,7 @@ impl Backups {
         if (backup.acknowledged + 1..=backup.sent).contains(&index) {
             backup.heard_at = context.now.tick();
             backup.acknowledged = index;
-            self.go_on(context, number);
+            self.go_on(context, notes, number);
         }
     }
 

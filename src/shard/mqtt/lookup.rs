@@ -3,7 +3,7 @@
 //! Without a store, publishes are acknowledged unstored. So one that has been heard is never taken to be absent. Another is only if
 //! JetStream says so, or there is none in reach. Silence may be an election, or a route that is not up yet.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::Inbox;
 use super::link::Presence;
@@ -12,7 +12,8 @@ use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::routing::account::Account;
-use crate::wire::mqtt::link::{PUBLISH_PREFIX, STREAM, STREAM_MARK};
+use crate::wire::mqtt::link::{STREAM, STREAM_MARK};
+use crate::wire::mqtt::stream;
 
 const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
 /// How long a store is taken to be absent, unless it is heard of.
@@ -71,18 +72,7 @@ impl Shard {
             None => "a stream of that name is there for another purpose",
             Some(NOT_FOUND | NOT_ENABLED) if !may_create => return self.note_absence(account, false),
             Some(NOT_FOUND) if !is_of_creation => {
-                let config = json!({
-                    "name": STREAM,
-                    "description": "Sessions, queues and retained messages of MQTT",
-                    "subjects": [format!("{PUBLISH_PREFIX}>")],
-                    "num_replicas": self.config.mqtt.replicas(),
-                    "discard": "new",
-                    "allow_direct": true,
-                    "allow_msg_ttl": true,
-                    "deny_delete": true,
-                    "deny_purge": true,
-                    "metadata": {STREAM_MARK.0: STREAM_MARK.1},
-                });
+                let config = stream::config(self.config.mqtt.replicas().into());
                 return self.ask_api(io, account, "CREATE", config.to_string().as_bytes());
             }
             Some(number) if !is_of_creation || number == NAME_IN_USE || error["code"] == UNAVAILABLE => return,

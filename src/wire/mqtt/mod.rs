@@ -10,6 +10,7 @@ pub(crate) mod properties;
 pub(crate) mod publish;
 pub(crate) mod reply;
 pub(crate) mod sparkplug;
+pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
 pub(crate) mod topic;
@@ -133,7 +134,7 @@ impl<'a> Cursor<'a> {
 }
 
 /// Whether a packet may have this as a string.
-fn is_text(text: &[u8]) -> bool {
+pub(crate) fn is_text(text: &[u8]) -> bool {
     text.len() <= u16::MAX.into() && !text.contains(&0) && str::from_utf8(text).is_ok()
 }
 

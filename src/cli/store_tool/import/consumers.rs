@@ -39,11 +39,7 @@ pub(super) struct Interest<'a> {
 
 impl Consumer {
     fn is_done_with(&self, seq: u64) -> bool {
-        self.state.as_ref().is_some_and(|state| {
-            seq <= state.delivered.stream_seq
-                && !state.pending.contains_key(&seq)
-                && !state.redelivered.contains_key(&seq)
-        })
+        self.state.as_ref().is_some_and(|state| state.is_done_with(seq))
     }
 }
 

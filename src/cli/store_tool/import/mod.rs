@@ -13,7 +13,8 @@
 //! So a stream comes in as it does from a client with a snapshot, and is checked in the same way. No file of the other
 //! server is ever written, and none is read while it runs ([`lock`]). What is damaged there is told with its place
 //! ([`report`]), and the rest is taken. A store that is made beside those files appears whole or not at all
-//! ([`staging`]), and remembers them ([`survey`]). The streams of a cluster need more ([`node`]).
+//! ([`staging`]), and remembers them ([`survey`]). The streams of a cluster need more ([`node`]), and those of
+//! MQTT are converted ([`mqtt`]).
 
 mod batch;
 mod blocks;
@@ -28,6 +29,7 @@ mod found;
 #[cfg(test)]
 mod fuzz;
 mod lock;
+mod mqtt;
 mod node;
 mod packed;
 mod report;
@@ -47,7 +49,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 pub(crate) use self::first_start::plan as plan_import;
@@ -68,6 +70,7 @@ use crate::host;
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::store_directory;
 use crate::jetstream::api::config::stream_rules::is_valid_name;
+use crate::jetstream::conversion::Part;
 use crate::jetstream::legacy::StreamCopy;
 use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment, store_of_reference};
 
@@ -221,10 +224,17 @@ impl OldStore {
         for streams in self.streams[complete..].chunk_by(|one, other| is_default(one) == is_default(other)) {
             let broker = Broker::start(to, streams.iter().map(|stream| &*stream.account))?;
             for stream in streams {
-                if to.progress.is_some() {
-                    forget(&broker, stream).map_err(|error| lost(&error))?;
+                if node.is_some() || !mqtt::is_converted(&self.streams, stream) {
+                    if to.progress.is_some() {
+                        forget(&broker, &stream.account, &stream.name).map_err(|error| lost(&error))?;
+                    }
+                    copies.extend(take(&broker, stream, node.as_ref(), report)?);
                 }
-                copies.extend(take(&broker, stream, node.as_ref(), report)?);
+                match Part::of(&stream.name) {
+                    Some(Part::Sessions) if node.is_some() => mqtt::tell_of_cluster(stream, report)?,
+                    Some(Part::Sessions) => mqtt::take(&broker, &self.streams, &stream.account, to, report)?,
+                    _ => {}
+                }
                 complete += 1;
                 to.progress.iter().try_for_each(|progress| progress.write(complete))?;
             }
@@ -243,13 +253,13 @@ fn look_again(node: &ClusterNode, found: &Found) -> Result<StreamCopy, String> {
 }
 
 /// Deletes a stream that an interrupted import may have left without some of its consumers.
-fn forget(broker: &Broker, stream: &Found) -> io::Result<()> {
+fn forget(broker: &Broker, account: &str, name: &str) -> io::Result<()> {
     // No stream has such a name, and it may end the protocol line.
-    if !is_valid_name(&stream.name) {
+    if !is_valid_name(name) {
         return Ok(());
     }
     // Mostly the answer is that there is none. If one stays, its restore is refused.
-    broker.connect(&stream.account)?.ask(&format!("$JS.API.STREAM.DELETE.{}", stream.name), b"").map(drop)
+    broker.connect(account)?.ask(&format!("$JS.API.STREAM.DELETE.{name}"), b"").map(drop)
 }
 
 /// Makes the text of an error with a file or folder.
@@ -316,7 +326,8 @@ fn restore(
 ) -> Result<String, String> {
     let before = damages.count();
     let mut client = broker.connect(&found.account).map_err(|error| lost(&error))?;
-    let (State { messages, mut consumer_count }, sent) = send(&mut client, stored, damages)?;
+    let (State { messages, mut consumer_count }, sent) =
+        send(&mut client, &stored.config.name, &stored.config, |push| stored.archive(damages, push))?;
     // The consumers of a candidate are in `copy` alone.
     if let Some(copy) = copy {
         copy.is_damaged |= damages.count() > before;
@@ -376,14 +387,20 @@ fn begin(client: &mut Client, stream: &str, consumer: &Consumer) -> Result<(), S
     read(&answer.map_err(|error| lost(&error))?).map(drop)
 }
 
-/// Sends a stream. Returns what the store has of it and how many messages were sent, or why it has not got it.
-fn send(client: &mut Client, stored: &Stored, damages: &mut Damages) -> Result<(State, u64), String> {
-    let request = json!({ "config": stored.config }).to_string();
-    let begun = client.ask(&format!("$JS.API.STREAM.RESTORE.{}", stored.config.name), request.as_bytes());
+/// Sends a stream, whose `archive` hands on its chunks. Returns what the store has of it and what `archive` has returned, or why
+/// the store has not got it.
+fn send<T: Send>(
+    client: &mut Client,
+    name: &str,
+    config: &impl Serialize,
+    archive: impl FnOnce(&mut dyn FnMut(Vec<u8>) -> bool) -> T + Send,
+) -> Result<(State, T), String> {
+    let request = json!({ "config": config }).to_string();
+    let begun = client.ask(&format!("$JS.API.STREAM.RESTORE.{name}"), request.as_bytes());
     let to = read(&begun.map_err(|error| lost(&error))?)?.deliver_subject;
     thread::scope(|scope| {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_WAITING);
-        let reader = scope.spawn(move || stored.archive(damages, &mut |chunk| sender.send(chunk).is_ok()));
+        let reader = scope.spawn(move || archive(&mut |chunk| sender.send(chunk).is_ok()));
         // The channel goes with this closure, so that the other thread ends too if this one has failed.
         let send_all = move || {
             for chunk in chunks {

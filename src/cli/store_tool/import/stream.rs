@@ -40,7 +40,7 @@ const INDEX_BYTES_MAX: usize = 1 << 30;
 
 /// Bytes that are sent together: a frame of the archive as it is, unless it has a large message.
 const CHUNK_BYTES_MIN: usize = 256 << 10;
-const CHUNK_BYTES_MAX: usize = 1 << 20;
+pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// Damages of one stream that are told one by one.
 const DAMAGES_MAX: usize = 100;
 
@@ -138,7 +138,7 @@ pub(super) struct Stored {
     created: Value,
     pub(super) path: PathBuf,
     pub(super) keyring: Keyring,
-    consumers: Vec<Consumer>,
+    pub(super) consumers: Vec<Consumer>,
     /// None of them is damaged.
     has_all_consumers: bool,
     blocks: Blocks,

@@ -14,6 +14,8 @@
 //! so a delivery writes nothing, and the next leader repeats it alike. Every frame waits until all that was decided before it is
 //! committed.
 
+pub(super) mod archive;
+pub(crate) mod conversion;
 mod deliveries;
 mod links;
 mod loading;

@@ -14,6 +14,7 @@ pub(super) use self::transfer::{Owner, Restores};
 use self::transfer::{Progress, Restore};
 use self::unpacker::{Change, Contents};
 use super::answers::refuse;
+use super::notes::Notes;
 use super::publish::Writer;
 use super::publish::append::{Origin, Rejection};
 use super::sourcing::Occasion;
@@ -30,7 +31,13 @@ use crate::storage::stream;
 
 impl Writer<'_> {
     #[inline]
-    fn restore_change(&mut self, context: &mut Context<'_>, of: StreamId, change: Change<'_>) -> Result<(), Rejection> {
+    fn restore_change(
+        &mut self,
+        context: &mut Context<'_>,
+        records: &mut Notes,
+        of: StreamId,
+        change: Change<'_>,
+    ) -> Result<(), Rejection> {
         match change {
             Change::Append(message) => _ = self.append(context, of, Messages::One(message), Origin::Archive)?,
             Change::LiftLimits => {
@@ -50,6 +57,7 @@ impl Writer<'_> {
             }
             Change::Positions(positions) => self.adopt_positions(context, of, positions),
             Change::Schedule { subject, due } => self.reschedule(context, of, subject, due),
+            Change::Record { key, value } => records.write(context, of, key, Some(value)),
         }
         Ok(())
     }
@@ -111,9 +119,10 @@ impl Home {
         if context.server.accounts.with_streams(&self.streams[of].account_name).is_none() {
             return self.restores.give_up(context, &mut self.agenda.answers, of, "the account has no JetStream");
         }
-        let Self { restores, publishing, streams, agenda, positions, schedule_notes, .. } = self;
+        let Self { restores, publishing, streams, agenda, positions, schedule_notes, mqtt, .. } = self;
         let mut writer = Writer { publishing, streams, agenda, positions, schedule_notes };
-        let progress = restores.store(context, of, &mut |context, change| writer.restore_change(context, of, change));
+        let progress = restores
+            .store(context, of, &mut |context, change| writer.restore_change(context, &mut mqtt.notes, of, change));
         match progress {
             Progress::Interrupted => {
                 context.store.wake_stream(of);

@@ -306,7 +306,7 @@ impl Restore {
             if !context.has_room_in(self.of) || bytes > SLICE_BYTES {
                 return Err(Halt::Later);
             }
-            let Some(entry_bytes) = unpacker.take_entry(context, apply)? else { return Ok(()) };
+            let Some(entry_bytes) = unpacker.take_entry(context, self.of, apply)? else { return Ok(()) };
             bytes += entry_bytes;
             self.full_since = None;
             // A client that waits for its data to be stored is not silent.

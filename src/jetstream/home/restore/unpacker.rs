@@ -22,10 +22,12 @@ use crate::jetstream::api::headers::PublishHeaders;
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::Context;
+use crate::jetstream::home::mqtt::archive::{Arrival, RECORD, REPLY};
 use crate::jetstream::home::positions::{ArchivedPositions, Position};
 use crate::jetstream::home::publish::append::Rejection;
 use crate::jetstream::home::publish::hash;
 use crate::jetstream::home::sourcing::keys_of;
+use crate::storage::log::StreamId;
 use crate::storage::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
 
 /// By how much a stored message may exceed `max_payload`: servers add headers.
@@ -33,6 +35,8 @@ const ADDED_HEADER_BYTES: usize = 64 << 10;
 /// Bytes of consumers that one stream brings along, and what each counts at least.
 const CONSUMER_BYTES_MAX: usize = 256 << 20;
 const CONSUMER_BYTES_MIN: usize = 1 << 10;
+/// Of a record of MQTT, beside a will: enough for the receivers of a message to two million sessions.
+const RECORD_BYTES_MAX: usize = 8 << 20;
 
 /// What an entry does to the stream that is being restored.
 #[derive(Clone, Copy)]
@@ -47,6 +51,11 @@ pub(super) enum Change<'a> {
     Schedule {
         subject: &'a [u8],
         due: Time,
+    },
+    /// Sets a record of a store of MQTT.
+    Record {
+        key: &'a [u8],
+        value: &'a [u8],
     },
 }
 
@@ -66,6 +75,8 @@ pub(super) struct Unpacker {
     begun: Time,
     contents: Contents,
     consumer_bytes: usize,
+    /// Only for a store of MQTT.
+    sessions: Option<Arrival>,
 }
 
 /// What an archive holds beside messages.
@@ -142,6 +153,7 @@ impl Unpacker {
             begun,
             contents,
             consumer_bytes: 0,
+            sessions: config.is_session_store().then(Arrival::default),
         }
     }
 
@@ -157,12 +169,17 @@ impl Unpacker {
     pub(super) fn take_entry(
         &mut self,
         context: &mut Context<'_>,
+        of: StreamId,
         apply: &mut Apply<'_>,
     ) -> Result<Option<usize>, Halt> {
         let Some(entry) = self.archive.peek()? else { return Ok(None) };
         let bytes = entry.name.len() + entry.headers.len() + entry.payload.len();
         if entry.seq > 0 {
-            take_message(context, &entry, self.allows_ttl, apply)?;
+            take_message(context, &entry, self.allows_ttl, self.sessions.as_mut(), apply)?;
+        } else if let (RECORD, Some(sessions)) = (entry.name, &mut self.sessions) {
+            take_record(context, of, &entry, sessions, apply)?;
+        } else if let (REPLY, Some(sessions)) = (entry.name, &mut self.sessions) {
+            sessions.take_reply(entry.payload)?;
         } else if entry.name == STATE {
             let mut positions = self.contents.take_state(entry.payload, self.begun)?;
             positions.retain(|key, _| self.origin_keys.contains(key));
@@ -191,6 +208,8 @@ impl Unpacker {
     /// Hands over what was kept for the end; `None` if the archive is not complete.
     pub(super) fn take_contents(&mut self) -> Option<Contents> {
         let contents = &mut self.contents;
+        // A new message with a number that a record names would be taken for an old one.
+        contents.last.seq = contents.last.seq.max(self.sessions.as_ref().map_or(0, Arrival::last_named));
         self.archive.is_complete().then(|| Contents { consumers: std::mem::take(&mut contents.consumers), ..*contents })
     }
 }
@@ -240,6 +259,7 @@ fn take_message(
     context: &mut Context<'_>,
     message: &ArchiveEntry<'_>,
     allows_ttl: bool,
+    sessions: Option<&mut Arrival>,
     apply: &mut Apply<'_>,
 ) -> Result<(), Halt> {
     let ArchiveEntry { name: subject, time, seq, headers, payload } = *message;
@@ -255,9 +275,36 @@ fn take_message(
     if let Some((_, flaw)) = flaws.iter().find(|(is_there, _)| *is_there) {
         return Err(Halt::Failed(format!("message {seq} {flaw}")));
     }
+    let numbering = Numbering::Restored(Stamp { seq, time });
+    let plain = Inbound { subject, headers, payload, numbering, ..Inbound::default() };
+    if let Some(sessions) = sessions {
+        return Ok(sessions.take_message(message, plain, |message| apply(context, Change::Append(message)))?);
+    }
     let said = PublishHeaders::parse(headers);
     let (expires, id) = (said.expiry_of_copy(time, allows_ttl), said.id.map(hash));
-    let numbering = Numbering::Restored(Stamp { seq, time });
-    let message = Inbound { subject, headers, payload, expires, id, numbering, ..Inbound::default() };
-    Ok(apply(context, Change::Append(&message))?)
+    Ok(apply(context, Change::Append(&Inbound { expires, id, ..plain }))?)
+}
+
+fn take_record(
+    context: &mut Context<'_>,
+    of: StreamId,
+    record: &ArchiveEntry<'_>,
+    sessions: &mut Arrival,
+    apply: &mut Apply<'_>,
+) -> Result<(), Halt> {
+    let (bytes, budget) = (record.headers.len() + record.payload.len(), &context.server.budget);
+    if bytes > context.server.max_payload + RECORD_BYTES_MAX {
+        return Err("a record of MQTT is too large".into());
+    }
+    // The budget hears of the sessions only when they are served. Streams never get more than this share of it.
+    if !budget.has_room_for_streams() || sessions.bytes() > budget.limit() / 4 * 3 {
+        return Err("its sessions need more memory than the server has for streams".into());
+    }
+    if !context.store.has_room_for_consumer(of, bytes, 0) {
+        return Err(Halt::Full);
+    }
+    for (key, value) in sessions.take_record(context.now.time(), record.headers, record.payload)? {
+        apply(context, Change::Record { key: &key, value: &value })?;
+    }
+    Ok(())
 }
