@@ -12,7 +12,6 @@ use serde::Serialize;
 use super::consumers::pull::status;
 use super::messages::status_of;
 use super::mqtt::archive as mqtt;
-use super::notes::{Moment, Notes, Step};
 use super::positions::ArchivedPositions;
 use super::requests::{Request, Served};
 use super::{Context, Home, Requester, Task, Timer, Timers};
@@ -30,7 +29,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Subscription, Surroundings};
 use crate::storage::consumer::progress::Progress;
 use crate::storage::log::{Message, Pending, StreamId};
-use crate::storage::store::{Got, Hold, StateQuery};
+use crate::storage::store::{FrozenValues, Got, Hold, StateQuery};
 
 /// Begins the subjects of acknowledgements.
 pub(super) const ACKS: &[u8] = b"$JS.SNAPSHOT.ACK.";
@@ -74,7 +73,7 @@ struct Backup {
     /// What the answer to its request waits for. No chunk may come before that answer.
     confirmed: Pending,
     /// Of a store of MQTT: its records, until they are packed. They come before the messages.
-    records: Option<Moment>,
+    records: Option<FrozenValues>,
     is_session_store: bool,
     /// The messages that are still to be packed.
     messages: Hold,
@@ -99,7 +98,7 @@ pub(super) struct BackupOptions {
     /// So do copiers.
     positions: ArchivedPositions,
     /// And the records of a store of MQTT.
-    records: Option<Moment>,
+    records: Option<FrozenValues>,
 }
 
 /// What is told before the data.
@@ -159,8 +158,7 @@ impl Home {
         }
         let progress = context.store.progress_of_consumers(context.now, of);
         let positions = self.streams[of].intake.sourcers.positions(context.draft(of).last_seq());
-        let records =
-            self.streams[of].config.is_session_store().then(|| self.mqtt.notes.keep_moment(&context.store, of));
+        let records = self.streams[of].config.is_session_store().then(|| self.mqtt.notes.freeze(&context.store, of));
         let options = BackupOptions { request, query: StateQuery::default(), progress, positions, records };
         self.begin_backup(context, raw.requester(), of, Box::new(options));
         Ok(())
@@ -248,19 +246,13 @@ impl Backups {
         self.unheard.push(number);
     }
 
-    /// Goes on with those that can. `notes` are those of MQTT.
-    pub(super) fn turn(
-        &mut self,
-        context: &mut Context<'_>,
-        notes: &mut Notes,
-        timers: &mut Timers,
-        around: &mut Surroundings<'_>,
-    ) {
+    /// Goes on with those that can.
+    pub(super) fn turn(&mut self, context: &mut Context<'_>, timers: &mut Timers, around: &mut Surroundings<'_>) {
         let mut interrupted = std::mem::take(&mut self.interrupted);
         interrupted.sort_unstable();
         interrupted.dedup();
-        interrupted.into_iter().for_each(|number| self.go_on(context, notes, number));
-        self.send_to_listeners(context, notes, timers, around);
+        interrupted.into_iter().for_each(|number| self.go_on(context, number));
+        self.send_to_listeners(context, timers, around);
     }
 
     /// Ends those of a stream with a status.
@@ -281,13 +273,7 @@ impl Backups {
 
     /// Begins to send to clients that listen by now: they may subscribe when they have the answer. The subject may match
     /// the pattern by which they get all answers. So only who has subscribed to it alone is served at once.
-    fn send_to_listeners(
-        &mut self,
-        context: &mut Context<'_>,
-        notes: &mut Notes,
-        timers: &mut Timers,
-        around: &mut Surroundings<'_>,
-    ) {
+    fn send_to_listeners(&mut self, context: &mut Context<'_>, timers: &mut Timers, around: &mut Surroundings<'_>) {
         let now = context.now.tick();
         for number in std::mem::take(&mut self.unheard) {
             let Some(backup) = self.by_number.get_mut(&number) else { continue };
@@ -298,7 +284,7 @@ impl Backups {
                 || is_late && interest.is_wanted(backup.account, &backup.to)
             {
                 backup.heard_at = now;
-                self.go_on(context, notes, number);
+                self.go_on(context, number);
             } else if is_late {
                 self.end(context, number, "408 No Interest");
             } else {
@@ -309,7 +295,7 @@ impl Backups {
     }
 
     /// Packs and sends, as far as the client has acknowledged and nothing has to be read first.
-    fn go_on(&mut self, context: &mut Context<'_>, notes: &mut Notes, number: u32) {
+    fn go_on(&mut self, context: &mut Context<'_>, number: u32) {
         let Some(backup) = self.by_number.get_mut(&number) else { return };
         let of = backup.of;
         for _ in 0..SLICE {
@@ -323,12 +309,10 @@ impl Backups {
                 let line = if backup.sent > 0 { "204" } else { "" };
                 return self.end(context, number, line);
             }
-            if let Some(records) = &backup.records {
-                match notes.step(&context.store, records, |key, value| mqtt::add_note(&mut backup.archive, key, value))
-                {
-                    Step::Onward => {}
-                    Step::End => backup.records = None,
-                    Step::Lost => return self.end(context, number, "500 stream moved"),
+            if let Some(records) = &mut backup.records {
+                match records.pop() {
+                    Some((key, value)) => mqtt::add_note(&mut backup.archive, key, value),
+                    None => backup.records = None,
                 }
                 continue;
             }
@@ -355,7 +339,7 @@ impl Backups {
     }
 
     /// A client has taken a chunk.
-    pub(super) fn chunk_taken(&mut self, context: &mut Context<'_>, notes: &mut Notes, subject: &[u8]) {
+    pub(super) fn chunk_taken(&mut self, context: &mut Context<'_>, subject: &[u8]) {
         let text = std::str::from_utf8(subject).unwrap_or_default();
         let mut tokens = text.rsplit('.');
         let (index, _, number) = (tokens.next(), tokens.next(), tokens.next());
@@ -365,7 +349,7 @@ impl Backups {
         if (backup.acknowledged + 1..=backup.sent).contains(&index) {
             backup.heard_at = context.now.tick();
             backup.acknowledged = index;
-            self.go_on(context, notes, number);
+            self.go_on(context, number);
         }
     }
 

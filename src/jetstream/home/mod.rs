@@ -462,7 +462,7 @@ impl Home {
             return;
         }
         if is_for_backup {
-            self.backups.chunk_taken(context, &mut self.mqtt.notes, mail.subject);
+            self.backups.chunk_taken(context, mail.subject);
         } else {
             self.chunk_came(context, of, mail);
         }
@@ -481,7 +481,7 @@ impl Home {
         if self.backups.is_unheard() {
             self.agenda.answers.release(context);
         }
-        self.backups.turn(context, &mut self.mqtt.notes, &mut self.agenda.timers, around);
+        self.backups.turn(context, &mut self.agenda.timers, around);
         while let Some((due, timer)) = self.agenda.timers.first().copied().filter(|(due, _)| *due <= context.now.tick())
         {
             let timers = &mut self.agenda.timers;

@@ -7,15 +7,11 @@
 //! A replica keeps all its notes in its own set, which is replicated with it, also if it is in memory. There a key begins
 //! with eight bytes that tell the kind.
 
-mod moment;
-
 use smallvec::SmallVec;
 
-use self::moment::Kept;
-pub(super) use self::moment::{Moment, Step};
 use super::Context;
 use crate::storage::log::{Pending, StreamId, Urgency};
-use crate::storage::store::{Store, Values};
+use crate::storage::store::{FrozenValues, Store, Values};
 
 type Prefix = [u8; 8];
 
@@ -25,13 +21,12 @@ pub(super) struct Notes {
     identity: &'static [u8],
     /// Created with the first note.
     set: Option<StreamId>,
-    moments: Vec<Kept>,
 }
 
 impl Notes {
     /// Finds the set that has the key `identity`.
     pub(super) fn open(store: &Store, identity: &'static [u8]) -> Self {
-        Self { identity, set: store.sets().find(|set| store.value(*set, identity).is_some()), moments: Vec::new() }
+        Self { identity, set: store.sets().find(|set| store.value(*set, identity).is_some()) }
     }
 
     /// The set that has the notes of a stream, and what their keys begin with.
@@ -82,6 +77,11 @@ impl Notes {
         self.place(store, of).into_iter().flat_map(move |(set, prefix)| store.values_under(set, prefix))
     }
 
+    /// The same as they are now, whatever changes later.
+    pub(super) fn freeze(&self, store: &Store, of: StreamId) -> FrozenValues {
+        self.place(store, of).map(|(set, prefix)| store.freeze_values(set, &prefix)).unwrap_or_default()
+    }
+
     /// Those of them whose names come after `name`.
     pub(super) fn after<'a>(
         &self,
@@ -112,7 +112,6 @@ impl Notes {
         let (set, prefix) = self.place_for(context, of)?;
         let mut values = Values::of(set);
         for (name, value) in changes {
-            self.put_aside(&context.store, of, name, false);
             values.put(&key_of(prefix, name), value.as_ref().map(AsRef::as_ref));
         }
         Some(values)
@@ -120,7 +119,6 @@ impl Notes {
 
     /// Sets or removes a note where no message is stored with that.
     pub(super) fn write(&mut self, context: &mut Context<'_>, of: StreamId, name: &[u8], value: Option<&[u8]>) {
-        self.put_aside(&context.store, of, name, value.is_none());
         if let Some((set, prefix)) = self.place_for(context, of) {
             context.write_note(set, &key_of(prefix, name), value);
         }
@@ -134,15 +132,13 @@ impl Notes {
         name: &[u8],
         value: Option<&[u8]>,
     ) -> Pending {
-        self.put_aside(&context.store, of, name, value.is_none());
         let place = self.place_for(context, of);
         place
             .map_or(Pending::NONE, |(set, prefix)| context.change_note(set, &key_of(prefix, name), value, Urgency::Now))
     }
 
     /// Removes the notes of a stream whose names begin so.
-    pub(super) fn delete_under(&mut self, context: &mut Context<'_>, of: StreamId, start: &[u8]) {
-        self.put_aside_under(&context.store, of, start);
+    pub(super) fn delete_under(&self, context: &mut Context<'_>, of: StreamId, start: &[u8]) {
         if let Some((set, prefix)) = self.place(&context.store, of) {
             context.delete_notes(set, &key_of(prefix, start));
         }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::streams::Streams;
-use super::{NotFound, Set, Store};
+use super::{FrozenValues, NotFound, Set, Store};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
 use crate::storage::log::{Control, Kind, Pending, StreamId, Urgency};
@@ -123,6 +123,11 @@ impl Store {
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
         let values = self.key_values.set(&self.streams, of).into_iter().flat_map(move |set| set.iter_from(&prefix));
         values.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, value)))
+    }
+
+    /// The same as they are now, whatever changes later.
+    pub(crate) fn freeze_values(&self, of: StreamId, prefix: &[u8]) -> FrozenValues {
+        self.key_values.set(&self.streams, of).map(|set| set.freeze(prefix)).unwrap_or_default()
     }
 
     /// The same for those in which the rest of the key comes after `after`.

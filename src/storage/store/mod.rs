@@ -100,7 +100,7 @@ pub(crate) use replica::Progress as ReplicaProgress;
 pub use replica::repair::{RepairFigures, Supply, Supplying};
 pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
 pub use scrub::Scrubbing;
-pub(crate) use set::Set;
+pub(crate) use set::{FrozenValues, Set};
 pub use turn::Next;
 
 use crate::base::clock::{Tick, Time};

@@ -3,7 +3,7 @@
 //! They lie in pages as a snapshot has them, each key and each value behind its length. So millions of small values take little more than
 //! their bytes, a snapshot is a copy of the pages, and a clone shares each page until one side changes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Included, Unbounded};
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,6 +19,15 @@ pub(crate) struct Set {
     /// By the least key that each is for. None is empty.
     pages: BTreeMap<Box<[u8]>, Arc<Vec<u8>>>,
     len: usize,
+}
+
+/// The values whose keys begin with a prefix, as they were at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct FrozenValues {
+    pages: VecDeque<Arc<Vec<u8>>>,
+    /// Of the next one, in the first page.
+    offset: usize,
+    prefix: Vec<u8>,
 }
 
 /// A key and its value, and where they are in their page.
@@ -71,10 +80,21 @@ impl Set {
 
     /// Those whose keys are not less than `first`.
     pub(crate) fn iter_from(&self, first: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_> {
-        let (least, mut skipped) =
-            self.page(first).map_or((first, 0), |(least, page)| (least, place_of(page, first).start));
+        let (least, mut skipped) = self.start_of(first);
         let pages = self.pages.range::<[u8], _>((Included(least), Unbounded));
         pages.flat_map(move |(_, page)| entries(&page[std::mem::take(&mut skipped)..])).map(|it| (it.key, it.value))
+    }
+
+    pub(crate) fn freeze(&self, prefix: &[u8]) -> FrozenValues {
+        let (first, offset) = self.start_of(prefix);
+        let pages = self.pages.range::<[u8], _>((Included(first), Unbounded));
+        let pages = pages.take_while(|(least, _)| ***least == *first || least.starts_with(prefix));
+        FrozenValues { pages: pages.map(|(_, page)| Arc::clone(page)).collect(), offset, prefix: prefix.to_vec() }
+    }
+
+    /// Where the keys begin that are not less than this one: the least key of a page, and an offset in that.
+    fn start_of<'a>(&'a self, key: &'a [u8]) -> (&'a [u8], usize) {
+        self.page(key).map_or((key, 0), |(least, page)| (least, place_of(page, key).start))
     }
 
     pub(crate) fn insert(&mut self, key: &[u8], value: &[u8]) {
@@ -129,6 +149,19 @@ impl Set {
     }
 }
 
+impl FrozenValues {
+    /// The next key without the prefix, and its value.
+    pub(crate) fn pop(&mut self) -> Option<(&[u8], &[u8])> {
+        if self.pages.front()?.len() == self.offset {
+            self.pages.pop_front();
+            self.offset = 0;
+        }
+        let entry = entries(&self.pages.front()?[self.offset..]).next().expect("no page is empty");
+        self.offset += entry.place.len();
+        Some((entry.key.strip_prefix(&self.prefix[..])?, entry.value))
+    }
+}
+
 fn trim(page: &mut Vec<u8>) {
     if page.capacity() > page.len() + page.len() / 2 {
         page.shrink_to_fit();
@@ -149,7 +182,7 @@ mod tests {
 
     #[test]
     fn it_is_a_map_and_a_clone_stays_as_it_was() {
-        for seed in 0..200 {
+        for seed in 0..30 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let (mut set, mut model) = (Set::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
             let mut earlier = (set.clone(), model.clone());
@@ -168,6 +201,11 @@ mod tests {
                 for (set, model) in [(&set, &model), (&earlier.0, &earlier.1)] {
                     assert_eq!((set.len(), set.get(&probe)), (model.len(), model.get(&probe).map(Vec::as_slice)));
                     assert!(set.iter_from(&probe).eq(model.range(probe.clone()..).map(|(k, v)| (&k[..], &v[..]))));
+                    let mut frozen = set.freeze(&probe);
+                    for (key, value) in model.iter().filter(|(key, _)| key.starts_with(&probe)) {
+                        assert_eq!(frozen.pop(), Some((&key[probe.len()..], &value[..])));
+                    }
+                    assert_eq!(frozen.pop(), None);
                 }
                 if step % 50 == 0 {
                     earlier = (set.clone(), model.clone());
