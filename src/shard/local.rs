@@ -53,8 +53,6 @@ pub(crate) struct Local {
     /// The way to the thread of the system account, once that runs.
     pub(super) system: Option<system::Attached>,
     pub(super) scratch: Vec<u8>,
-    /// Counts bursts, so that a connection knows one that it has met before.
-    pub(super) bursts: u32,
     pub(super) hasher: RandomState,
     pub(super) tracer: Tracer,
     pub(super) latencies: Latencies,
@@ -114,7 +112,6 @@ impl Local {
             intake: Intake::default(),
             system: None,
             scratch: Vec::new(),
-            bursts: 0,
             hasher: RandomState::default(),
             tracer: Tracer::new(),
             latencies: Latencies::default(),

@@ -18,6 +18,7 @@ use super::connection::timers::Timer;
 use super::io::{Io, Sent};
 use super::links::batch::SiblingInterest;
 use super::links::siblings::Fate;
+use super::mqtt::MqttHandler;
 use super::rules::{Rule, broken};
 use super::{Local, Router, Shard};
 use crate::shard::links::masks::SiblingMask;
@@ -71,9 +72,9 @@ impl Shard {
         if !self.peers.is_empty() {
             self.read_links(io);
         }
-        self.run_mqtt_links(io);
+        MqttHandler::of(self).run_links(io);
         let served = self.run_service(io);
-        self.run_mqtt_links(io);
+        MqttHandler::of(self).run_links(io);
         self.finish(io);
         let worked = had_work || looked || served;
         if worked {

@@ -22,6 +22,8 @@ pub(crate) struct Buffers {
     /// For large messages of clients and other servers.
     pub(crate) blocks: BlockPool,
     runs: Runs,
+    /// Counts the bursts that are written, so that a connection knows one that it has met before.
+    pub(crate) bursts: u32,
     /// Bytes of runs that outbound queues have taken since the start, less those that they had to copy after all.
     pub(super) uncopied_bytes: u64,
 }

@@ -10,6 +10,7 @@ use super::stops::{GATED_PAUSE, Reading};
 use super::trace::shown;
 use crate::auth::PermissionsId;
 use crate::shard::io::{Io, Recv};
+use crate::shard::mqtt::MqttHandler;
 use crate::shard::routing::account::Account;
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::burst::is_ordinary;
@@ -244,7 +245,7 @@ impl Shard {
             return self.run_neighbour(io, slot, bytes);
         }
         if self.local.conns[slot].socket.is_mqtt {
-            return self.run_mqtt_client(io, slot, bytes);
+            return MqttHandler::of(self).run_client(io, slot, bytes);
         }
         let mut at = 0;
         let mut limits = self.local.limits(slot);
@@ -336,7 +337,7 @@ impl Shard {
             };
         }
         if self.local.conns[slot].socket.is_mqtt {
-            self.run_mqtt_client(io, slot, block);
+            MqttHandler::of(self).run_client(io, slot, block);
             return;
         }
         let limits = self.local.limits(slot);

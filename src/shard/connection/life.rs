@@ -11,6 +11,7 @@ use super::timers::Timer;
 use crate::auth::AccountNo;
 use crate::shard::io::Io;
 use crate::shard::ledger::Ledger;
+use crate::shard::mqtt::MqttHandler;
 use crate::shard::neighbours::handover::ClusterNotice;
 use crate::shard::slots::ConnSlot;
 use crate::shard::{Local, Shard};
@@ -94,7 +95,7 @@ impl Shard {
             }
             _ if conn.closing.is_some() => {}
             Timer::Ping if conn.neighbour.is_some() => self.ping_neighbour(slot),
-            Timer::Ping if conn.socket.is_mqtt => self.check_keep_alive(slot),
+            Timer::Ping if conn.socket.is_mqtt => MqttHandler::of(self).check_keep_alive(slot),
             Timer::Fetch => self.local.retry_fetch(slot),
             Timer::Ping => self.ping(slot),
             Timer::Expiry => self.check_expiry(slot),

@@ -12,6 +12,7 @@ use super::input::RULED_READ_BYTES;
 use super::timers::Timer;
 use crate::auth::{Client, Decision, Grant, LoginVerdict, Permits, Refusal};
 use crate::shard::io::Io;
+use crate::shard::mqtt::MqttHandler;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 use crate::shard::{Local, Shard};
@@ -205,7 +206,7 @@ impl Shard {
             // CONNECT is the answer to INFO. The first ping measures better.
             conn.pings.rtt = self.local.now.saturating_sub(conn.socket.start.tick.nanos()).max(1);
             if conn.socket.is_mqtt {
-                return self.begin_mqtt_session(slot);
+                return MqttHandler::of(self).begin_session(slot);
             }
             self.local.ping_soon(slot, &mut self.router.rng);
         }

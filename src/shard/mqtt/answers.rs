@@ -2,10 +2,10 @@
 
 use prost::Message;
 
+use super::MqttHandler;
 use super::link::{Entry, Presence, Then};
 use super::publish::Parts;
 use crate::auth::AccountNo;
-use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::service::Source;
 use crate::shard::slots::ConnSlot;
@@ -16,86 +16,88 @@ use crate::wire::mqtt::properties::{Marks, mark_queued};
 use crate::wire::mqtt::publish::{Ack, AckKind};
 use crate::wire::mqtt::{Reason, Version};
 
-impl Shard {
+impl MqttHandler<'_> {
     /// Takes a frame of the store.
     pub(super) fn take_frame<I: Io>(&mut self, io: &mut I, account: AccountNo, bytes: bytes::Bytes) {
-        let (link, frame_bytes) = (self.local.mqtt.link(account), bytes.len() as u64);
+        let (link, frame_bytes) = (self.shard.local.mqtt.link(account), bytes.len() as u64);
         let Some(frame) = FromStore::decode(bytes).ok().filter(|frame| frame.round == link.round.number) else {
             return;
         };
         (link.presence, link.store) = (Presence::Present, frame.store);
         if frame.number != Some(link.round.frames_heard) {
-            return self.local.begin_round(account);
+            return self.shard.local.begin_round(account);
         }
         link.round.frames_heard += 1;
         link.round.heard_bytes += frame_bytes;
         for answer in frame.answers {
             self.finish_local_entries(io, account);
-            let Some(entry) = self.local.mqtt.link(account).pop_sent() else { return self.local.begin_round(account) };
+            let Some(entry) = self.shard.local.mqtt.link(account).pop_sent() else {
+                return self.shard.local.begin_round(account);
+            };
             self.finish_entry(io, account, entry, Some(answer));
         }
         self.finish_local_entries(io, account);
-        let link = self.local.mqtt.link(account);
-        link.clock.waits_since = link.has_sent().then_some(self.local.now);
+        let link = self.shard.local.mqtt.link(account);
+        link.clock.waits_since = link.has_sent().then_some(self.shard.local.now);
         for delivery in &frame.deliveries {
             let message = delivery.message.map(|index| frame.messages.get(index as usize));
             if let Some(slot) = self.find_client(account, delivery.cid).filter(|_| message != Some(None)) {
-                self.local.deliver_queued(slot, delivery, message.flatten());
-                self.flush_if_large(io);
+                self.shard.local.deliver_queued(slot, delivery, message.flatten());
+                self.shard.flush_if_large(io);
             }
         }
         for retained in frame.retained {
             if let Some(slot) = self.find_client(account, retained.cid) {
-                self.local.deliver_retained(slot, retained);
-                self.flush_if_large(io);
+                self.shard.local.deliver_retained(slot, retained);
+                self.shard.flush_if_large(io);
             }
         }
         for cid in frame.displaced {
             if let Some(slot) = self.find_client(account, cid) {
-                self.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver));
+                self.shard.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver));
             }
         }
     }
 
     fn find_client(&mut self, account: AccountNo, cid: u64) -> Option<ConnSlot> {
-        self.local.mqtt.link(account).by_cid.get(&cid).copied()
+        self.shard.local.mqtt.link(account).by_cid.get(&cid).copied()
     }
 
     pub(super) fn finish_local_entries<I: Io>(&mut self, io: &mut I, account: AccountNo) {
-        while let Some(entry) = self.local.mqtt.link(account).pop_local() {
+        while let Some(entry) = self.shard.local.mqtt.link(account).pop_local() {
             self.finish_entry(io, account, entry, None);
         }
     }
 
     /// Does what follows from an entry. It has no answer if it is local, or if there is no store.
     pub(super) fn finish_entry<I: Io>(&mut self, io: &mut I, account: AccountNo, entry: Entry, answer: Option<Answer>) {
-        let is_there = self.local.dequeued(&entry);
+        let is_there = self.shard.local.dequeued(&entry);
         let (slot, cid) = (entry.slot, entry.operation.cid);
         let outcome = answer.as_ref().map_or(Outcome::Done, Answer::outcome);
         match (entry.operation.action, entry.then) {
             (Some(Action::Publish(publication)), _) => {
-                let origin = Source { shard: self.id(), conn: slot, cid };
+                let origin = Source { shard: self.shard.id(), conn: slot, cid };
                 self.finish_publish(io, account, origin, &publication, answer);
             }
             (Some(Action::Connect(_)), _) if !is_there => {
                 if let Some(Answer { session, .. }) = answer.filter(|_| outcome == Outcome::Done) {
                     let mut entry = Entry::new(Action::Disconnect(Disconnect::default()), Then::Nothing);
                     (entry.operation.cid, entry.operation.session) = (cid, session);
-                    self.local.mqtt.link(account).push(entry);
+                    self.shard.local.mqtt.link(account).push(entry);
                 }
             }
             _ if !is_there => {}
             (Some(Action::Connect(_)), _) => self.resume_session(slot, answer),
-            _ if outcome == Outcome::Displaced => self.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver)),
-            (Some(Action::Fetch(_)), _) if answer.is_none() => self.local.end_fetches(slot),
+            _ if outcome == Outcome::Displaced => self.shard.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver)),
+            (Some(Action::Fetch(_)), _) if answer.is_none() => self.shard.local.end_fetches(slot),
             (Some(Action::Release(packet_id)), _) => {
                 let refusal = (outcome != Outcome::Done).then_some(Reason::PacketIdentifierNotFound);
-                self.local.write_ack(slot, Ack::new(AckKind::Pubcomp, packet_id as u16, refusal));
+                self.shard.local.write_ack(slot, Ack::new(AckKind::Pubcomp, packet_id as u16, refusal));
             }
-            (_, Then::Connack) => self.local.accept_mqtt_client(slot, false),
+            (_, Then::Connack) => self.shard.local.accept_mqtt_client(slot, false),
             (_, Then::Suback(suback)) => self.send_suback(slot, *suback, outcome == Outcome::Done),
-            (_, Then::Ack(ack)) => self.local.write_ack(slot, ack),
-            (_, Then::Write(packet)) => self.local.write_packet(slot, &packet),
+            (_, Then::Ack(ack)) => self.shard.local.write_ack(slot, ack),
+            (_, Then::Write(packet)) => self.shard.local.write_packet(slot, &packet),
             (_, Then::Nothing | Then::Owed) => {}
         }
     }
@@ -109,7 +111,7 @@ impl Shard {
         publication: &Publication,
         answer: Option<Answer>,
     ) {
-        let (link, Marks { qos, retain, .. }) = (self.local.mqtt.link(account), Marks::of(&publication.headers));
+        let (link, Marks { qos, retain, .. }) = (self.shard.local.mqtt.link(account), Marks::of(&publication.headers));
         let unstored = if retain && link.lacks_store() { Outcome::NoRoom } else { Outcome::Done };
         let outcome = answer.as_ref().map_or(unstored, Answer::outcome);
         let (slot, packet_id, store) = (origin.conn, publication.packet_id as u16, link.store);
@@ -118,11 +120,11 @@ impl Shard {
             let queued = answer.filter(|answer| answer.is_queued);
             let marked = queued.map(|answer| {
                 mark_queued(
-                    &self.config.access.account(account).name,
+                    &self.shard.config.access.account(account).name,
                     publication,
                     store,
                     &answer.groups,
-                    self.config.max_payload,
+                    self.shard.config.max_payload,
                 )
             });
             let parts = Parts::of(publication);
@@ -133,7 +135,7 @@ impl Shard {
                 Parts { headers: marked.as_deref().unwrap_or(parts.headers), ..parts },
             );
             // The subscribers of a nats-server pass over the routed copy too, and get theirs from its stream.
-            if qos > 0 && self.router.accounts[account].services.has_mqtt_store() {
+            if qos > 0 && self.shard.router.accounts[account].services.has_mqtt_store() {
                 let subject = &[QUEUED_PREFIX, parts.subject].concat();
                 self.route_parts(io, account, origin, Parts { subject, reply: b"", ..parts });
             }
@@ -141,21 +143,19 @@ impl Shard {
         let Some(slot) = self.find_client(account, origin.cid).filter(|found| *found == slot && packet_id != 0) else {
             return;
         };
-        let client = self.local.mqtt.client(slot);
+        let client = self.shard.local.mqtt.client(slot);
         let refusal = match outcome {
             Outcome::Done | Outcome::Duplicate => None,
-            Outcome::Displaced => return self.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver)),
+            Outcome::Displaced => return self.shard.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver)),
             _ if client.version == Version::V5 => Some(Reason::QuotaExceeded),
             _ => {
-                return self.fail_mqtt_client(
-                    slot,
-                    &Fault(Reason::QuotaExceeded, "the stream $MQTT refuses a message".into()),
-                );
+                return self
+                    .fail_client(slot, &Fault(Reason::QuotaExceeded, "the stream $MQTT refuses a message".into()));
             }
         };
         if refusal.is_some() {
             client.unreleased.remove(&packet_id);
         }
-        Ack::of_publish(qos, packet_id, refusal).into_iter().for_each(|ack| self.local.write_ack(slot, ack));
+        Ack::of_publish(qos, packet_id, refusal).into_iter().for_each(|ack| self.shard.local.write_ack(slot, ack));
     }
 }

@@ -5,12 +5,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::link::{Entry, Then};
 use super::window::Window;
-use super::{Client, Session};
+use super::{Client, MqttHandler, Session};
+use crate::shard::Local;
 use crate::shard::connection::stops::Stop;
 use crate::shard::connection::timers::Timer;
 use crate::shard::io::Io;
 use crate::shard::slots::ConnSlot;
-use crate::shard::{Local, Shard};
 use crate::wire::connect::Connect;
 use crate::wire::errors::CloseReason;
 use crate::wire::mqtt::control::{self, Connack, Fault, Packet};
@@ -22,9 +22,9 @@ const CLIENT_ID_BYTES_MAX: usize = 1024;
 const HEADER_BYTES: usize = 128;
 pub(super) const ALIAS_MAX: u16 = 64;
 
-impl Shard {
+impl MqttHandler<'_> {
     /// Takes the first packet of a connection.
-    pub(super) fn connect_mqtt_client<I: Io>(
+    pub(super) fn connect_client<I: Io>(
         &mut self,
         io: &mut I,
         slot: ConnSlot,
@@ -32,7 +32,7 @@ impl Shard {
         packet: &[u8],
     ) -> Result<(), Fault> {
         let client = Client { version, connect: Some(Box::default()), ..Client::default() };
-        self.local.mqtt.clients.insert(slot, Box::new(client));
+        self.shard.local.mqtt.clients.insert(slot, Box::new(client));
         let Packet::Connect(mut said) = control::parse(version, packet)? else {
             unreachable!("its type was looked at")
         };
@@ -41,7 +41,7 @@ impl Shard {
             return Err(Fault(Reason::ClientIdentifierNotValid, text));
         }
         let id = match said.client_id.is_empty() {
-            true => format!("leat-{:032x}", self.router.rng.u128(..)).into(),
+            true => format!("leat-{:032x}", self.shard.router.rng.u128(..)).into(),
             false => said.client_id.clone(),
         };
         let mut connect = Connect {
@@ -52,44 +52,42 @@ impl Shard {
             pass: said.password.take().map(|password| String::from_utf8_lossy(&password).into_owned()),
             ..Connect::default()
         };
-        let socket = &self.local.conns[slot].socket;
-        self.config.access.place_password(socket.kind(), &mut connect);
+        let socket = &self.shard.local.conns[slot].socket;
+        self.shard.config.access.place_password(socket.kind(), &mut connect);
         socket.websocket.iter().for_each(|websocket| websocket.complete(&mut connect));
-        let client = self.local.mqtt.client(slot);
+        let client = self.shard.local.mqtt.client(slot);
         (client.id, client.connect) = (id, Some(said));
-        self.judge(io, slot, connect);
+        self.shard.judge(io, slot, connect);
         Ok(())
     }
 
     /// A client has logged in. It is not read until it has its CONNACK.
-    pub(crate) fn begin_mqtt_session(&mut self, slot: ConnSlot) {
-        let (account, cid) = (self.local.conns[slot].account, self.local.conns[slot].cid);
-        if self.config.access.account(account).is_system {
-            return self.fail_mqtt_client(slot, &Fault(Reason::NotAuthorized, "the system account has no MQTT".into()));
+    pub(crate) fn begin_session(&mut self, slot: ConnSlot) {
+        let (account, cid) = (self.shard.local.conns[slot].account, self.shard.local.conns[slot].cid);
+        if self.shard.config.access.account(account).is_system {
+            return self.fail_client(slot, &Fault(Reason::NotAuthorized, "the system account has no MQTT".into()));
         }
-        let said = self.local.mqtt.client(slot).connect.as_mut().expect("it has not been answered");
+        let said = self.shard.local.mqtt.client(slot).connect.as_mut().expect("it has not been answered");
         let (will, expiry_s, clean_start) = (said.will.take(), said.expiry_s, said.clean_start);
         let (is_named, receive_max) = (!said.client_id.is_empty(), said.receive_max);
         let will_delay_s = will.as_ref().map_or(0, control::Will::delay_s);
         let will = match will.map(|will| self.admit_will(slot, &will)).transpose() {
             Ok(will) => will,
             Err(reason) => {
-                return self.fail_mqtt_client(slot, &Fault(reason, format!("the will is refused: {reason:?}")));
+                return self.fail_client(slot, &Fault(reason, format!("the will is refused: {reason:?}")));
             }
         };
         self.open_link(account);
         // A will would stay in the link when its client has gone, and there is nobody to suspend then.
-        if will.is_some() && self.local.mqtt.link(account).is_choked(self.local.now) {
-            return self.fail_mqtt_client(
-                slot,
-                &Fault(Reason::ServerUnavailable, "too much waits for the stream $MQTT".into()),
-            );
+        if will.is_some() && self.shard.local.mqtt.link(account).is_choked(self.shard.local.now) {
+            return self
+                .fail_client(slot, &Fault(Reason::ServerUnavailable, "too much waits for the stream $MQTT".into()));
         }
-        let (settings, now) = (&self.config.mqtt, self.local.now);
+        let (settings, now) = (&self.shard.config.mqtt, self.shard.local.now);
         let window = receive_max.unwrap_or(u16::MAX).min(settings.max_ack_pending());
         let of_v3 = settings.session_expiry.map_or(FOREVER_S, |time| time.as_secs().clamp(1, FOREVER_S.into()) as u32);
         let expiry_s = expiry_s.unwrap_or(if clean_start { 0 } else { of_v3 });
-        let client = self.local.mqtt.client(slot);
+        let client = self.shard.local.mqtt.client(slot);
         (client.logged_in_at, client.window) = (Some(now), Window::new(window));
         let (id, client_id) = (client.id.clone(), client.id.to_string());
         let action = if expiry_s > 0 || !clean_start {
@@ -109,47 +107,49 @@ impl Shard {
             is_named.then_some(Action::Discard(Discard { client_id, login: Login::default() }))
         };
         client.will = will.map(Box::new);
-        self.local.conns[slot].stops.add(Stop::Service);
-        if let Some(former) = self.local.mqtt.link(account).enrol(id, (slot, cid), now) {
-            self.close(former, CloseReason::Mqtt(Reason::SessionTakenOver));
+        self.shard.local.conns[slot].stops.add(Stop::Service);
+        if let Some(former) = self.shard.local.mqtt.link(account).enrol(id, (slot, cid), now) {
+            self.shard.close(former, CloseReason::Mqtt(Reason::SessionTakenOver));
         }
-        let is_late = self.local.mqtt.link(account).is_late(now);
+        let is_late = self.shard.local.mqtt.link(account).is_late(now);
         match action {
             Some(Action::Discard(discard)) if is_late => {
-                self.local.enqueue(slot, Entry::new(Action::Discard(discard), Then::Owed));
-                self.local.accept_mqtt_client(slot, false);
+                self.shard.local.enqueue(slot, Entry::new(Action::Discard(discard), Then::Owed));
+                self.shard.local.accept_mqtt_client(slot, false);
             }
-            Some(action) => self.local.enqueue(slot, Entry::new(action, Then::Connack)),
+            Some(action) => self.shard.local.enqueue(slot, Entry::new(action, Then::Connack)),
             None => {
-                self.local.mqtt.active.insert(account);
-                self.local.accept_mqtt_client(slot, false);
+                self.shard.local.mqtt.active.insert(account);
+                self.shard.local.accept_mqtt_client(slot, false);
             }
         }
     }
 
     /// The store has answered the connect of a persistent session; `None` if there is no store.
     pub(super) fn resume_session(&mut self, slot: ConnSlot, answer: Option<Answer>) {
-        let account = self.local.conns[slot].account;
+        let account = self.shard.local.conns[slot].account;
         let Some(answer) = answer else {
             // MQTT 5 can be told that its session is a clean one.
-            if self.local.mqtt.client(slot).version == Version::V5 && !self.local.mqtt.link(account).lacks_store() {
-                return self.local.accept_mqtt_client(slot, false);
+            if self.shard.local.mqtt.client(slot).version == Version::V5
+                && !self.shard.local.mqtt.link(account).lacks_store()
+            {
+                return self.shard.local.accept_mqtt_client(slot, false);
             }
             let text = "a persistent session needs JetStream in its account, and the stream $MQTT";
-            return self.fail_mqtt_client(slot, &Fault(Reason::ServerUnavailable, text.to_owned()));
+            return self.fail_client(slot, &Fault(Reason::ServerUnavailable, text.to_owned()));
         };
         match answer.outcome() {
             Outcome::Done => {}
-            Outcome::Displaced => return self.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver)),
-            _ => return self.fail_mqtt_client(slot, &Fault(Reason::QuotaExceeded, "no room for a session".to_owned())),
+            Outcome::Displaced => return self.shard.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver)),
+            _ => return self.fail_client(slot, &Fault(Reason::QuotaExceeded, "no room for a session".to_owned())),
         }
-        let link = self.local.mqtt.link(account);
+        let link = self.shard.local.mqtt.link(account);
         link.sessions += 1;
         let session = Session { store: link.store, number: answer.session, next: 0 };
-        let client = self.local.mqtt.client(slot);
+        let client = self.shard.local.mqtt.client(slot);
         (client.session, client.will) = (Some(session), None);
         client.window.leave_ids_to_queue();
-        self.local.accept_mqtt_client(slot, answer.is_present);
+        self.shard.local.accept_mqtt_client(slot, answer.is_present);
         // One that is refused now stays with the session, for a user who may have it.
         answer.filters.iter().for_each(|filter| _ = self.add_filter(slot, filter));
     }
@@ -160,25 +160,25 @@ impl Shard {
         sends_will: bool,
         expiry_s: Option<u32>,
     ) -> Result<(), Fault> {
-        let client = self.local.mqtt.client(slot);
+        let client = self.shard.local.mqtt.client(slot);
         if expiry_s.is_some_and(|seconds| seconds > 0) && client.is_transient {
             return Err(Fault(Reason::ProtocolError, "DISCONNECT prolongs a session that had no expiry".to_owned()));
         }
-        self.local.end_session(slot, Disconnect { sends_will, expiry_s });
-        self.close(slot, CloseReason::ClientClosed);
+        self.shard.local.end_session(slot, Disconnect { sends_will, expiry_s });
+        self.shard.close(slot, CloseReason::ClientClosed);
         Ok(())
     }
 
     /// The time that a client may be silent for may be over.
     pub(crate) fn check_keep_alive(&mut self, slot: ConnSlot) {
-        let (conn, now) = (&self.local.conns[slot], self.local.now);
+        let (conn, now) = (&self.shard.local.conns[slot], self.shard.local.now);
         let is_unread = conn.ready || conn.stops.any() || conn.inflow.input.is_paused();
-        let due = if is_unread { now } else { conn.pings.last_input } + self.local.mqtt.client(slot).silence_ns;
+        let due = if is_unread { now } else { conn.pings.last_input } + self.shard.local.mqtt.client(slot).silence_ns;
         if due <= now {
-            self.local.counters.stale_connections += 1;
-            return self.close(slot, CloseReason::StaleConnection);
+            self.shard.local.counters.stale_connections += 1;
+            return self.shard.close(slot, CloseReason::StaleConnection);
         }
-        self.local.due.timers.set_coarse(now, due, (slot, conn.cid, Timer::Ping));
+        self.shard.local.due.timers.set_coarse(now, due, (slot, conn.cid, Timer::Ping));
     }
 }
 

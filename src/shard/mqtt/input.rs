@@ -1,6 +1,6 @@
 //! From the bytes of a connection to its packets.
 
-use crate::shard::Shard;
+use super::MqttHandler;
 use crate::shard::connection::conn::{Input, Stage};
 use crate::shard::io::Io;
 use crate::shard::slots::ConnSlot;
@@ -19,18 +19,18 @@ pub(super) enum Progress {
     AwaitsTokens,
 }
 
-impl Shard {
+impl MqttHandler<'_> {
     /// Executes all whole packets of `bytes`; gives how many bytes they took.
-    pub(crate) fn run_mqtt_client<I: Io>(&mut self, io: &mut I, slot: ConnSlot, bytes: &[u8]) -> usize {
+    pub(crate) fn run_client<I: Io>(&mut self, io: &mut I, slot: ConnSlot, bytes: &[u8]) -> usize {
         let mut rest = bytes;
-        let bytes_max = self.local.max_payload(slot) + self.config.max_control_line;
+        let bytes_max = self.shard.local.max_payload(slot) + self.shard.config.max_control_line;
         while !rest.is_empty() {
-            let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.closing.is_none()) else { break };
+            let Some(conn) = self.shard.local.conns.get_mut(slot).filter(|conn| conn.closing.is_none()) else { break };
             let stage = conn.login.stage;
             if stage == Stage::Undecided {
                 return bytes.len() - rest.len();
             }
-            let awaits_connack = stage == Stage::Open && self.local.mqtt.client(slot).connect.is_some();
+            let awaits_connack = stage == Stage::Open && self.shard.local.mqtt.client(slot).connect.is_some();
             let outcome = match mqtt::extent(rest) {
                 _ if awaits_connack => Ok(None),
                 _ if stage != Stage::Open && rest[0] != kind::CONNECT << 4 => Err(Fault(
@@ -52,19 +52,19 @@ impl Shard {
             match outcome {
                 Ok(Some(used)) => rest = &rest[used..],
                 Ok(None) => {
-                    self.local.conns[slot].inflow.input = Input::Paused(rest.to_vec());
+                    self.shard.local.conns[slot].inflow.input = Input::Paused(rest.to_vec());
                     break;
                 }
-                Err(fault) => self.fail_mqtt_client(slot, &fault),
+                Err(fault) => self.fail_client(slot, &fault),
             }
-            self.flush_if_large(io);
+            self.shard.flush_if_large(io);
         }
         bytes.len()
     }
 
-    pub(super) fn fail_mqtt_client(&mut self, slot: ConnSlot, Fault(reason, text): &Fault) {
-        tracing::error!("{} - MQTT: {}", self.local.conns[slot].label(), text.escape_debug());
-        self.close(slot, CloseReason::Mqtt(*reason));
+    pub(super) fn fail_client(&mut self, slot: ConnSlot, Fault(reason, text): &Fault) {
+        tracing::error!("{} - MQTT: {}", self.shard.local.conns[slot].label(), text.escape_debug());
+        self.shard.close(slot, CloseReason::Mqtt(*reason));
     }
 
     #[inline]
@@ -76,8 +76,8 @@ impl Shard {
         header_bytes: usize,
     ) -> Result<Progress, Fault> {
         let (first, body) = (packet[0], &packet[header_bytes..]);
-        let Some(client) = self.local.mqtt.clients.get(&slot) else {
-            return self.connect_mqtt_client(io, slot, control::version_of(body), packet).map(|()| Progress::Done);
+        let Some(client) = self.shard.local.mqtt.clients.get(&slot) else {
+            return self.connect_client(io, slot, control::version_of(body), packet).map(|()| Progress::Done);
         };
         let version = client.version;
         let invalid = |name: &str, reason| Fault(reason, format!("invalid {name}: {reason:?}"));
@@ -88,15 +88,15 @@ impl Shard {
                 return outcome.map_err(|reason| invalid("PUBLISH", reason));
             }
             kind::PUBACK..=kind::PUBCOMP => match Ack::parse(version, first, body) {
-                Ok(Ack { kind: AckKind::Pubrel, packet_id, .. }) => self.local.take_release(slot, packet_id),
-                Ok(ack) => self.local.take_ack(slot, ack),
+                Ok(Ack { kind: AckKind::Pubrel, packet_id, .. }) => self.shard.local.take_release(slot, packet_id),
+                Ok(ack) => self.shard.local.take_ack(slot, ack),
                 Err(reason) => return Err(invalid("acknowledgement", reason)),
             },
             _ => match control::parse(version, packet)? {
                 Packet::Connect(_) => return Err(Fault(Reason::ProtocolError, "a second CONNECT".to_owned())),
                 Packet::Subscribe { packet_id, filters } => self.take_subscribe(slot, packet_id, filters),
                 Packet::Unsubscribe { packet_id, filters } => self.take_unsubscribe(slot, packet_id, filters),
-                Packet::Ping => self.local.write_packet(slot, PINGRESP),
+                Packet::Ping => self.shard.local.write_packet(slot, PINGRESP),
                 Packet::Disconnect { sends_will, expiry_s } => self.take_disconnect(slot, sends_will, expiry_s)?,
             },
         }

@@ -5,11 +5,10 @@
 
 use serde_json::Value;
 
-use super::Inbox;
 use super::link::Presence;
 use super::publish::Parts;
+use super::{Inbox, MqttHandler};
 use crate::auth::AccountNo;
-use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::routing::account::Account;
 use crate::wire::mqtt::link::{STREAM, STREAM_MARK};
@@ -24,33 +23,33 @@ const NOT_ENABLED: u64 = 10039;
 const NAME_IN_USE: u64 = 10058;
 const UNAVAILABLE: u64 = 503;
 
-impl Shard {
+impl MqttHandler<'_> {
     /// A frame has not been answered.
     pub(super) fn look_for_store<I: Io>(&mut self, io: &mut I, account: AccountNo) {
-        let (link, now) = (self.local.mqtt.link(account), self.local.now);
+        let (link, now) = (self.shard.local.mqtt.link(account), self.shard.local.now);
         if now < link.clock.next_lookup {
             return;
         }
         link.clock.next_lookup = now + LOOKUP_INTERVAL_NS;
-        let system = self.config.access.system_account().map(|system| &self.router.accounts[system]);
-        let is_cut_off = self.config.mqtt.is_routed && !system.is_some_and(Account::has_neighbours);
-        let has_jetstream = match self.config.mqtt.creates_stream {
+        let system = self.shard.config.access.system_account().map(|system| &self.shard.router.accounts[system]);
+        let is_cut_off = self.shard.config.mqtt.is_routed && !system.is_some_and(Account::has_neighbours);
+        let has_jetstream = match self.shard.config.mqtt.creates_stream {
             true => self.has_own_jetstream(account),
-            false => self.router.accounts[account].services.has_jetstream(),
+            false => self.shard.router.accounts[account].services.has_jetstream(),
         };
         if has_jetstream {
             self.ask_api(io, account, "INFO", b"");
-        } else if self.config.mqtt.creates_stream || !is_cut_off {
+        } else if self.shard.config.mqtt.creates_stream || !is_cut_off {
             self.note_absence(account, false);
         }
     }
 
     fn has_own_jetstream(&self, account: AccountNo) -> bool {
-        self.config.mqtt.creates_stream && self.config.access.account(account).storage.is_some()
+        self.shard.config.mqtt.creates_stream && self.shard.config.access.account(account).storage.is_some()
     }
 
     fn ask_api<I: Io>(&mut self, io: &mut I, account: AccountNo, call: &str, payload: &[u8]) {
-        let link = self.local.mqtt.link(account);
+        let link = self.shard.local.mqtt.link(account);
         let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), format!("_INBOX.{:x}", link.lookup_id));
         self.listen_for_link(account, account, Inbox::Lookup, || inbox.clone().into_bytes());
         self.send_for_link(
@@ -64,7 +63,7 @@ impl Shard {
     pub(super) fn take_lookup<I: Io>(&mut self, io: &mut I, account: AccountNo, answer: &[u8]) {
         let Ok(answer) = serde_json::from_slice::<Value>(answer) else { return };
         let may_create = self.has_own_jetstream(account);
-        let (error, link) = (&answer["error"], self.local.mqtt.link(account));
+        let (error, link) = (&answer["error"], self.shard.local.mqtt.link(account));
         let is_of_creation = answer["type"].as_str().is_some_and(|name| name.ends_with("create_response"));
         let fault = match error["err_code"].as_u64() {
             _ if link.clock.waits_since.is_none() => return,
@@ -72,13 +71,13 @@ impl Shard {
             None => "a stream of that name is there for another purpose",
             Some(NOT_FOUND | NOT_ENABLED) if !may_create => return self.note_absence(account, false),
             Some(NOT_FOUND) if !is_of_creation => {
-                let config = stream::config(self.config.mqtt.replicas().into());
+                let config = stream::config(self.shard.config.mqtt.replicas().into());
                 return self.ask_api(io, account, "CREATE", config.to_string().as_bytes());
             }
             Some(number) if !is_of_creation || number == NAME_IN_USE || error["code"] == UNAVAILABLE => return,
             Some(_) => error["description"].as_str().unwrap_or_default(),
         };
-        let name = &self.config.access.account(account).name;
+        let name = &self.shard.config.access.account(account).name;
         tracing::error!(
             "MQTT: account '{name}' has no persistent sessions and no retained messages: \
              the stream {STREAM} cannot be created: {}",
@@ -88,12 +87,12 @@ impl Shard {
     }
 
     fn note_absence(&mut self, account: AccountNo, is_fault: bool) {
-        let (link, until) = (self.local.mqtt.link(account), self.local.now + ABSENCE_NS);
+        let (link, until) = (self.shard.local.mqtt.link(account), self.shard.local.now + ABSENCE_NS);
         if link.presence == Presence::Present {
             return;
         }
         (link.presence, link.clock.waits_since) = (Presence::Absent { until, is_fault }, None);
         link.begin_round(Vec::new());
-        self.local.mqtt.active.insert(account);
+        self.shard.local.mqtt.active.insert(account);
     }
 }

@@ -39,7 +39,7 @@ use self::window::Window;
 use crate::auth::AccountNo;
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::slots::{ConnSlot, SubSlot};
-use crate::shard::{Config, Local};
+use crate::shard::{Config, Local, Shard};
 use crate::wire::message::Message;
 use crate::wire::mqtt::link::Publication;
 use crate::wire::mqtt::publish::Ack;
@@ -63,6 +63,11 @@ pub(crate) struct Mqtt {
     /// For a message on its way in, and for one on its way out.
     incoming: Scratch,
     outgoing: Scratch,
+}
+
+/// Serves the clients and links of a shard, with its routing and its connections.
+pub(crate) struct MqttHandler<'a> {
+    shard: &'a mut Shard,
 }
 
 /// What a subscription of a link is for.
@@ -163,6 +168,13 @@ impl Mqtt {
 
     fn link(&mut self, account: AccountNo) -> &mut Link {
         self.links.get_mut(&account).expect("an account has a link while it has clients or entries")
+    }
+}
+
+impl<'a> MqttHandler<'a> {
+    #[inline]
+    pub(crate) fn of(shard: &'a mut Shard) -> Self {
+        Self { shard }
     }
 }
 

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
-use super::Scratch;
 use super::connect::ALIAS_MAX;
 use super::input::Progress;
 use super::link::{Entry, Then};
+use super::{MqttHandler, Scratch};
 use crate::auth::AccountNo;
+use crate::shard::Local;
 use crate::shard::connection::commands::is_reserved_reply;
 use crate::shard::connection::permission::Permission;
 use crate::shard::io::Io;
@@ -14,7 +15,6 @@ use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::service::Source;
 use crate::shard::service::purpose::is_closed_to_mqtt;
 use crate::shard::slots::ConnSlot;
-use crate::shard::{Local, Shard};
 use crate::wire::errors::Violation;
 use crate::wire::message::{Message, Tail, push_size};
 use crate::wire::mqtt::control::Will;
@@ -70,7 +70,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-impl Shard {
+impl MqttHandler<'_> {
     /// Takes a PUBLISH of so many bytes. An error closes the connection.
     #[inline]
     pub(super) fn take_publish<I: Io>(
@@ -82,19 +82,21 @@ impl Shard {
         packet_bytes: usize,
     ) -> Result<Progress, Reason> {
         let properties = Properties::parse(head.properties)?;
-        let aliased = properties.alias.map(|alias| self.local.resolve_alias(slot, alias, head.topic)).transpose()?;
+        let aliased =
+            properties.alias.map(|alias| self.shard.local.resolve_alias(slot, alias, head.topic)).transpose()?;
         let head = Head { topic: aliased.as_deref().unwrap_or(head.topic), ..head };
-        let mut scratch = std::mem::take(&mut self.local.mqtt.incoming);
+        let mut scratch = std::mem::take(&mut self.shard.local.mqtt.incoming);
         let Scratch { names, metadata, whole } = &mut scratch;
-        let outcome = self.local.translate(slot, &head, &properties, payload, (names, metadata)).and_then(|parts| {
-            if self.local.conns[slot].rate_limit.is_some()
-                && self.local.awaits_tokens_for(slot, parts.subject, packet_bytes)
-            {
-                return Ok(Progress::AwaitsTokens);
-            }
-            self.publish_parts(io, slot, (&head, &properties), parts, whole).map(|()| Progress::Done)
-        });
-        self.local.mqtt.incoming = scratch;
+        let outcome =
+            self.shard.local.translate(slot, &head, &properties, payload, (names, metadata)).and_then(|parts| {
+                if self.shard.local.conns[slot].rate_limit.is_some()
+                    && self.shard.local.awaits_tokens_for(slot, parts.subject, packet_bytes)
+                {
+                    return Ok(Progress::AwaitsTokens);
+                }
+                self.publish_parts(io, slot, (&head, &properties), parts, whole).map(|()| Progress::Done)
+            });
+        self.shard.local.mqtt.incoming = scratch;
         outcome
     }
 
@@ -107,31 +109,36 @@ impl Shard {
         parts: Parts<'_>,
         buffer: &mut Vec<u8>,
     ) -> Result<(), Reason> {
-        self.local.conns[slot].rate_limit.iter_mut().for_each(|limit| limit.advance());
+        self.shard.local.conns[slot].rate_limit.iter_mut().for_each(|limit| limit.advance());
         let admitted = self.admit_parts(slot, parts);
         let correlation = properties.correlation.filter(|_| !parts.reply.is_empty());
         let reply = correlation.and_then(|data| self.reply_subject(slot, parts, data));
         let subject = admitted.as_ref().ok().and_then(Option::as_deref).unwrap_or(parts.subject);
         let parts = Parts { subject, reply: reply.as_deref().unwrap_or(parts.reply), ..parts };
-        let (client, is_birth) = (self.local.mqtt.client(slot), !retain && sparkplug::is_birth(subject));
+        let (client, is_birth) = (self.shard.local.mqtt.client(slot), !retain && sparkplug::is_birth(subject));
         if admitted.is_ok() && (qos, retain, is_birth, client.backlog.publishes) == (0, false, false, 0) {
-            self.publish(io, slot, &parts.to_message(buffer), None);
+            self.shard.publish(io, slot, &parts.to_message(buffer), None);
             return Ok(());
         }
         // The store knows the open ids of a persistent session.
         let is_repeated =
             qos == 2 && admitted.is_ok() && !client.unreleased.insert(packet_id) && client.session.is_none();
-        if client.version == Version::V5 && client.unreleased.len() > self.config.mqtt.max_ack_pending().into() {
+        if client.version == Version::V5 && client.unreleased.len() > self.shard.config.mqtt.max_ack_pending().into() {
             return Err(Reason::ReceiveMaximumExceeded);
         }
-        self.local.conns[slot].count_publishes(&mut self.local.counters, 1, parts.size(), self.local.now);
+        self.shard.local.conns[slot].count_publishes(
+            &mut self.shard.local.counters,
+            1,
+            parts.size(),
+            self.shard.local.now,
+        );
         if admitted.is_ok() && !is_repeated {
             if is_birth {
-                self.local.retain_certificate(slot, parts);
+                self.shard.local.retain_certificate(slot, parts);
             }
-            self.local.enqueue(slot, Entry::publish(parts.to_publication(packet_id)));
+            self.shard.local.enqueue(slot, Entry::publish(parts.to_publication(packet_id)));
         } else if let Some(ack) = Ack::of_publish(qos, packet_id, admitted.err()) {
-            self.local.enqueue(slot, Entry::local(Then::Ack(ack)));
+            self.shard.local.enqueue(slot, Entry::local(Then::Ack(ack)));
         }
         Ok(())
     }
@@ -139,7 +146,8 @@ impl Shard {
     /// Whether a client may publish a message, and what a mapping makes of its subject.
     #[inline]
     fn admit_parts(&mut self, slot: ConnSlot, parts: Parts<'_>) -> Result<Option<Vec<u8>>, Reason> {
-        let (account, has_rules) = (self.local.conns[slot].account, self.local.conns[slot].permits.is_some());
+        let (account, has_rules) =
+            (self.shard.local.conns[slot].account, self.shard.local.conns[slot].permits.is_some());
         let violation = match parts {
             Parts { subject: subject @ [b'$' | b'_', ..], .. } if is_closed_to_mqtt(subject) => {
                 Some(Violation::Publish(subject))
@@ -150,15 +158,15 @@ impl Shard {
             _ => None,
         };
         if let Some(violation) = violation {
-            self.local.violation(slot, &violation);
+            self.shard.local.violation(slot, &violation);
             return Err(Reason::NotAuthorized);
         }
-        let maps = self.router.accounts[account].maps;
-        let mapped = if maps { self.router.map(&self.local, account, parts.subject) } else { None };
+        let maps = self.shard.router.accounts[account].maps;
+        let mapped = if maps { self.shard.router.map(&self.shard.local, account, parts.subject) } else { None };
         // A mapping may put an API together of what the client has chosen.
         let is_denied = mapped.as_deref().is_some_and(is_closed_to_mqtt)
             || has_rules
-                && self.local.permission(slot, mapped.as_deref().unwrap_or(parts.subject)) == Permission::Denied;
+                && self.shard.local.permission(slot, mapped.as_deref().unwrap_or(parts.subject)) == Permission::Denied;
         if is_denied { Err(Reason::NotAuthorized) } else { Ok(mapped) }
     }
 
@@ -167,18 +175,18 @@ impl Shard {
         let head = Head { qos: will.qos(), retain: will.retain(), topic: will.topic(), ..Head::default() };
         let (mut names, mut headers) = (Vec::new(), Vec::new());
         let parts =
-            self.local.translate(slot, &head, &will.properties(), will.payload(), (&mut names, &mut headers))?;
+            self.shard.local.translate(slot, &head, &will.properties(), will.payload(), (&mut names, &mut headers))?;
         let mapped = self.admit_parts(slot, parts)?;
         Ok(*Parts { subject: mapped.as_deref().unwrap_or(parts.subject), ..parts }.to_publication(0))
     }
 
     /// Routes a message that was counted and admitted when it came, from a connection that may be gone.
     pub(super) fn route_parts<I: Io>(&mut self, io: &mut I, account: AccountNo, origin: Source, parts: Parts<'_>) {
-        let here = self.local.has(origin.conn, origin.cid).then_some(origin.conn);
-        let mut buffer = std::mem::take(&mut self.local.mqtt.incoming.whole);
+        let here = self.shard.local.has(origin.conn, origin.cid).then_some(origin.conn);
+        let mut buffer = std::mem::take(&mut self.shard.local.mqtt.incoming.whole);
         let (publisher, message) = (Publisher::new(origin, here), parts.to_message(&mut buffer));
-        self.publish_for(io, Transit::own(account, &publisher, &message));
-        self.local.mqtt.incoming.whole = buffer;
+        self.shard.publish_for(io, Transit::own(account, &publisher, &message));
+        self.shard.local.mqtt.incoming.whole = buffer;
     }
 }
 

@@ -3,27 +3,27 @@
 use ring::hmac;
 use ring::rand::SystemRandom;
 
-use super::Inbox;
 use super::publish::Parts;
+use super::{Inbox, MqttHandler};
 use crate::auth::AccountNo;
 use crate::base::subject::matches;
+use crate::shard::Local;
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::slots::ConnSlot;
-use crate::shard::{Local, Shard};
 use crate::wire::message::Message;
 use crate::wire::mqtt::properties::with_correlation;
 use crate::wire::mqtt::reply::{self, Requester};
 
-impl Shard {
+impl MqttHandler<'_> {
     /// The reply subject for a request; `None` if it would be too long.
     pub(super) fn reply_subject(&mut self, slot: ConnSlot, request: Parts<'_>, correlation: &[u8]) -> Option<Vec<u8>> {
-        let (account, cid) = (self.local.conns[slot].account, self.local.conns[slot].cid);
-        let link = self.local.mqtt.link(account);
+        let (account, cid) = (self.shard.local.conns[slot].account, self.shard.local.conns[slot].cid);
+        let link = self.shard.local.mqtt.link(account);
         let new_key = || hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).expect("the kernel has chance");
         let requester = Requester { cid, correlation: correlation.to_vec(), subject: request.reply };
         let (id, reply) = (link.id, requester.reply_subject(link.id, link.reply_key.get_or_insert_with(new_key)));
         self.listen_for_link(account, account, Inbox::Replies, || reply::pattern(id).into_bytes());
-        Some(reply).filter(|reply| self.config.fits_control_line(request.subject.len() + reply.len()))
+        Some(reply).filter(|reply| self.shard.config.fits_control_line(request.subject.len() + reply.len()))
     }
 }
 

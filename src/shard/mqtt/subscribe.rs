@@ -2,9 +2,10 @@
 //!
 //! A persistent session has them too: its messages at QoS 0 come that way, and they decide what its client may get.
 
+use super::MqttHandler;
 use super::link::{Entry, Then};
+use crate::shard::Local;
 use crate::shard::slots::{ConnSlot, SubSlot};
-use crate::shard::{Local, Shard};
 use crate::wire::errors::Violation;
 use crate::wire::mqtt::Reason;
 use crate::wire::mqtt::control::{self, RetainHandling};
@@ -35,12 +36,12 @@ fn sids(filter: &str) -> impl Iterator<Item = String> {
     std::iter::once(filter.to_owned()).chain(filter.ends_with("/#").then(|| format!("{filter}#")))
 }
 
-impl Shard {
+impl MqttHandler<'_> {
     pub(super) fn take_subscribe(&mut self, slot: ConnSlot, packet_id: u16, filters: Vec<(Filter, RetainHandling)>) {
-        self.local.conns[slot].traffic.last_activity = self.local.now;
+        self.shard.local.conns[slot].traffic.last_activity = self.shard.local.now;
         let mut suback = Suback { packet_id, outcomes: Vec::new(), granted: Vec::new() };
         for (mut filter, handling) in filters {
-            filter.qos = filter.qos.min(if self.config.mqtt.downgrades_qos2 { 1 } else { 2 });
+            filter.qos = filter.qos.min(if self.shard.config.mqtt.downgrades_qos2 { 1 } else { 2 });
             let added = self.add_filter(slot, &filter);
             suback.outcomes.push(added.map(|_| filter.qos as u8));
             let Ok(is_new) = added else { continue };
@@ -48,12 +49,12 @@ impl Shard {
                 || handling == RetainHandling::SendAtSubscribeIfNotExist && is_new;
             suback.granted.push((filter, is_new, fetches));
         }
-        if self.local.mqtt.client(slot).session.is_none() || suback.granted.is_empty() {
+        if self.shard.local.mqtt.client(slot).session.is_none() || suback.granted.is_empty() {
             return self.send_suback(slot, suback, true);
         }
         let added = suback.granted.iter().map(|(filter, ..)| filter.clone()).collect();
         let change = FilterChange { added, removed: Vec::new() };
-        self.local.enqueue(slot, Entry::new(Action::Change(change), Then::Suback(Box::new(suback))));
+        self.shard.local.enqueue(slot, Entry::new(Action::Change(change), Then::Suback(Box::new(suback))));
     }
 
     pub(super) fn send_suback(&mut self, slot: ConnSlot, mut suback: Suback, is_kept: bool) {
@@ -63,10 +64,10 @@ impl Shard {
                 self.remove_filter(slot, &filter.text);
             }
         }
-        let version = self.local.mqtt.client(slot).version;
-        self.local.write_packet(slot, &control::suback(version, suback.packet_id, &suback.outcomes));
+        let version = self.shard.local.mqtt.client(slot).version;
+        self.shard.local.write_packet(slot, &control::suback(version, suback.packet_id, &suback.outcomes));
         for (filter, ..) in suback.granted.iter().filter(|(.., fetches)| *fetches) {
-            sids(&filter.text).for_each(|sid| self.local.fetch_retained(slot, sid.into_bytes()));
+            sids(&filter.text).for_each(|sid| self.shard.local.fetch_retained(slot, sid.into_bytes()));
         }
     }
 
@@ -74,25 +75,28 @@ impl Shard {
     pub(super) fn add_filter(&mut self, slot: ConnSlot, filter: &Filter) -> Result<bool, Reason> {
         let patterns = Patterns::of(&filter.text).ok_or(Reason::TopicFilterInvalid)?;
         let (each, queue) = (patterns.each(), patterns.queue.as_deref());
-        if !self.config.fits_control_line(each[0].len() + queue.map_or(0, <[u8]>::len)) {
+        if !self.shard.config.fits_control_line(each[0].len() + queue.map_or(0, <[u8]>::len)) {
             return Err(Reason::TopicFilterInvalid);
         }
         let Filter { no_local, retain_as_published, id, .. } = *filter;
         let options = SubOptions { qos: filter.qos as u8, no_local, retain_as_published, id };
-        self.local.mqtt.client(slot).has_options |= retain_as_published || id != 0;
-        let is_stored_share = queue.is_some() && filter.qos > 0 && self.local.mqtt.client(slot).session.is_some();
-        let is_new = self.local.find_sub(slot, filter.text.as_bytes()).is_none();
+        self.shard.local.mqtt.client(slot).has_options |= retain_as_published || id != 0;
+        let is_stored_share = queue.is_some() && filter.qos > 0 && self.shard.local.mqtt.client(slot).session.is_some();
+        let is_new = self.shard.local.find_sub(slot, filter.text.as_bytes()).is_none();
         for (pattern, sid) in each.into_iter().zip(&Vec::from_iter(sids(&filter.text))) {
-            let known = self.local.find_sub(slot, sid.as_bytes());
-            match known.map_or_else(|| self.router.add_sub(&mut self.local, slot, pattern, queue, sid.as_bytes()), Ok) {
+            let known = self.shard.local.find_sub(slot, sid.as_bytes());
+            match known.map_or_else(
+                || self.shard.router.add_sub(&mut self.shard.local, slot, pattern, queue, sid.as_bytes()),
+                Ok,
+            ) {
                 // The store would give it a share of messages that it may not have, and no other member would get those.
-                Ok(sub_slot) if is_stored_share && self.local.subs[sub_slot].is_filtered => {
+                Ok(sub_slot) if is_stored_share && self.shard.local.subs[sub_slot].is_filtered => {
                     self.remove_filter(slot, &filter.text);
                     return Err(Reason::NotAuthorized);
                 }
-                Ok(sub_slot) => self.local.set_sub_options(sub_slot, options),
+                Ok(sub_slot) => self.shard.local.set_sub_options(sub_slot, options),
                 Err(violation) => {
-                    self.local.violation(slot, &violation);
+                    self.shard.local.violation(slot, &violation);
                     self.remove_filter(slot, &filter.text);
                     return Err(match violation {
                         Violation::MaximumSubscriptions => Reason::QuotaExceeded,
@@ -107,22 +111,22 @@ impl Shard {
 
     /// Returns whether there was such a subscription.
     fn remove_filter(&mut self, slot: ConnSlot, filter: &str) -> bool {
-        let found = Vec::from_iter(sids(filter).filter_map(|sid| self.local.find_sub(slot, sid.as_bytes())));
-        found.iter().for_each(|sub_slot| self.router.remove_sub(&mut self.local, *sub_slot));
-        self.router.feed_all(&mut self.local, slot);
+        let found = Vec::from_iter(sids(filter).filter_map(|sid| self.shard.local.find_sub(slot, sid.as_bytes())));
+        found.iter().for_each(|sub_slot| self.shard.router.remove_sub(&mut self.shard.local, *sub_slot));
+        self.shard.router.feed_all(&mut self.shard.local, slot);
         !found.is_empty()
     }
 
     pub(super) fn take_unsubscribe(&mut self, slot: ConnSlot, packet_id: u16, removed: Vec<String>) {
-        self.local.conns[slot].traffic.last_activity = self.local.now;
+        self.shard.local.conns[slot].traffic.last_activity = self.shard.local.now;
         let existed = Vec::from_iter(removed.iter().map(|filter| self.remove_filter(slot, filter)));
-        let client = self.local.mqtt.client(slot);
+        let client = self.shard.local.mqtt.client(slot);
         let packet = control::unsuback(client.version, packet_id, &existed);
         if client.session.is_none() {
-            return self.local.write_packet(slot, &packet);
+            return self.shard.local.write_packet(slot, &packet);
         }
         let change = FilterChange { added: Vec::new(), removed };
-        self.local.enqueue(slot, Entry::new(Action::Change(change), Then::Write(packet)));
+        self.shard.local.enqueue(slot, Entry::new(Action::Change(change), Then::Write(packet)));
     }
 }
 

@@ -2,16 +2,16 @@
 
 use prost::Message;
 
-use super::Inbox;
 use super::link::{LATE_NS, Link, Presence, Then};
 use super::publish::Parts;
+use super::{Inbox, MqttHandler};
 use crate::auth::AccountNo;
+use crate::shard::Local;
 use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::service::{Purpose, Source};
 use crate::shard::slots::ConnSlot;
-use crate::shard::{Local, Shard};
 use crate::wire::errors::CloseReason;
 use crate::wire::mqtt::Reason;
 use crate::wire::mqtt::link::{Action, Arrival, Attachment, LINK_TIMEOUT_NS, Notice};
@@ -28,21 +28,23 @@ const RIVALRY_NS: u64 = 2_000_000_000;
 const OWED_MAX: usize = 100_000;
 const ARRIVALS_PER_NOTICE: usize = 100;
 
-impl Shard {
+impl MqttHandler<'_> {
     /// Does what the links have to do.
     #[inline]
-    pub(crate) fn run_mqtt_links<I: Io>(&mut self, io: &mut I) {
-        if self.local.mqtt.has_work() || self.local.mqtt.deadline().is_some_and(|due| due <= self.local.now) {
+    pub(crate) fn run_links<I: Io>(&mut self, io: &mut I) {
+        if self.shard.local.mqtt.has_work()
+            || self.shard.local.mqtt.deadline().is_some_and(|due| due <= self.shard.local.now)
+        {
             self.tend_links(io);
         }
     }
 
     fn tend_links<I: Io>(&mut self, io: &mut I) {
-        for (account, inbox, bytes) in std::mem::take(&mut self.local.mqtt.mail) {
-            if !self.local.mqtt.links.contains_key(&account) {
+        for (account, inbox, bytes) in std::mem::take(&mut self.shard.local.mqtt.mail) {
+            if !self.shard.local.mqtt.links.contains_key(&account) {
                 continue;
             }
-            self.local.mqtt.active.insert(account);
+            self.shard.local.mqtt.active.insert(account);
             match inbox {
                 Inbox::Frames => self.take_frame(io, account, bytes),
                 Inbox::Notices => self.take_notice(io, account, &bytes),
@@ -50,52 +52,54 @@ impl Shard {
                 Inbox::Replies => unreachable!("they are delivered at once"),
             }
         }
-        let mqtt = &mut self.local.mqtt;
-        mqtt.active.extend(mqtt.timers.range(..(self.local.now + 1, AccountNo::DEFAULT)).map(|(_, account)| *account));
+        let mqtt = &mut self.shard.local.mqtt;
+        mqtt.active
+            .extend(mqtt.timers.range(..(self.shard.local.now + 1, AccountNo::DEFAULT)).map(|(_, account)| *account));
         for account in std::mem::take(&mut mqtt.active) {
-            if self.local.mqtt.links.contains_key(&account) {
+            if self.shard.local.mqtt.links.contains_key(&account) {
                 self.tend_link(io, account);
             }
         }
     }
 
     fn tend_link<I: Io>(&mut self, io: &mut I, account: AccountNo) {
-        let now = self.local.now;
+        let now = self.shard.local.now;
         self.announce_arrivals(io, account);
-        let link = self.local.mqtt.link(account);
+        let link = self.shard.local.mqtt.link(account);
         let is_due = link.clock.due.is_some_and(|due| due <= now);
         if link.clock.waits_since.is_some_and(|since| now >= since + LINK_TIMEOUT_NS as u64) {
             self.time_out_link(io, account);
         } else if is_due && link.is_late(now) {
             for (slot, cid) in link.owe_discards() {
-                if self.local.mqtt.link(account).by_cid.contains_key(&cid) {
-                    self.local.accept_mqtt_client(slot, false);
+                if self.shard.local.mqtt.link(account).by_cid.contains_key(&cid) {
+                    self.shard.local.accept_mqtt_client(slot, false);
                 }
             }
         }
         self.finish_local_entries(io, account);
-        let link = self.local.mqtt.link(account);
+        let link = self.shard.local.mqtt.link(account);
         if matches!(link.presence, Presence::Absent { until, .. } if until <= now) {
             link.presence = Presence::Unknown;
         }
         if let Presence::Absent { .. } = link.presence {
-            while let Some(entry) = self.local.mqtt.link(account).pop_any() {
+            while let Some(entry) = self.shard.local.mqtt.link(account).pop_any() {
                 self.finish_entry(io, account, entry, None);
             }
         } else {
             self.send_frames(io, account);
         }
-        self.local.mqtt.link(account).update_gauges(now);
+        self.shard.local.mqtt.link(account).update_gauges(now);
         self.schedule_link(account);
     }
 
     fn send_frames<I: Io>(&mut self, io: &mut I, account: AccountNo) {
-        let (link, now) = (self.local.mqtt.link(account), self.local.now);
+        let (link, now) = (self.shard.local.mqtt.link(account), self.shard.local.now);
         let (subject, is_overdue) = (link.subjects.store(), link.clock.waits_since.is_some());
         let mut is_ping = link.next_ping().is_some_and(|due| due <= now);
         let calendar = io.calendar() - io.now() as i64 + now as i64;
         let mut is_lookup_due = is_ping && is_overdue;
-        while let Some(frame) = self.local.mqtt.link(account).next_frame((now, calendar), std::mem::take(&mut is_ping))
+        while let Some(frame) =
+            self.shard.local.mqtt.link(account).next_frame((now, calendar), std::mem::take(&mut is_ping))
         {
             let parts = Parts { subject: &subject, reply: b"", headers: b"", payload: &frame };
             is_lookup_due |= !self.send_for_link(io, self.carrier_of(account), parts);
@@ -107,7 +111,7 @@ impl Shard {
 
     /// Sets a link's timer, or ends the link if it has not been used for long.
     fn schedule_link(&mut self, account: AccountNo) {
-        let (link, now) = (self.local.mqtt.link(account), self.local.now);
+        let (link, now) = (self.shard.local.mqtt.link(account), self.shard.local.now);
         let is_used = !link.by_cid.is_empty() || link.has_entries();
         if is_used || link.clock.used_at == 0 {
             link.clock.used_at = now;
@@ -121,51 +125,51 @@ impl Shard {
         let due = kept.or(due).filter(|_| !is_over);
         let former = std::mem::replace(&mut link.clock.due, due);
         if former != due {
-            former.into_iter().for_each(|former| _ = self.local.mqtt.timers.remove(&(former, account)));
-            self.local.mqtt.timers.extend(due.map(|due| (due, account)));
+            former.into_iter().for_each(|former| _ = self.shard.local.mqtt.timers.remove(&(former, account)));
+            self.shard.local.mqtt.timers.extend(due.map(|due| (due, account)));
         }
         if is_over {
             self.stop_listening_for_link(account);
-            self.local.mqtt.links.remove(&account);
+            self.shard.local.mqtt.links.remove(&account);
         }
     }
 
     /// Closes the connections that cannot go on without the store. The link takes another id, so that the store ends their sessions
     /// as those of a server that has died.
     fn time_out_link<I: Io>(&mut self, io: &mut I, account: AccountNo) {
-        let name = &self.config.access.account(account).name;
+        let name = &self.shard.config.access.account(account).name;
         tracing::warn!(
             "MQTT: the stream $MQTT of account '{name}' does not answer; clients that depend on it are closed"
         );
-        for slot in Vec::from_iter(self.local.mqtt.link(account).by_cid.values().copied()) {
-            let client = self.local.mqtt.client(slot);
+        for slot in Vec::from_iter(self.shard.local.mqtt.link(account).by_cid.values().copied()) {
+            let client = self.shard.local.mqtt.client(slot);
             if client.session.is_some() || client.connect.is_some() || client.backlog.publishes > 0 {
-                self.close(slot, CloseReason::Mqtt(Reason::ServerUnavailable));
+                self.shard.close(slot, CloseReason::Mqtt(Reason::ServerUnavailable));
             }
         }
         let mut owed = Vec::new();
-        for entry in Vec::from_iter(std::iter::from_fn(|| self.local.mqtt.link(account).pop_any())) {
+        for entry in Vec::from_iter(std::iter::from_fn(|| self.shard.local.mqtt.link(account).pop_any())) {
             match (&entry.operation.action, &entry.then) {
                 (Some(Action::Discard(_)), Then::Owed) => owed.push(entry),
                 // Nobody sends these again.
                 (Some(Action::Publish(it)), _) if it.packet_id == 0 || Marks::of(&it.headers).qos == 0 => {
                     self.finish_entry(io, account, entry, None)
                 }
-                _ => _ = self.local.dequeued(&entry),
+                _ => _ = self.shard.local.dequeued(&entry),
             }
         }
-        owed.drain(..owed.len().saturating_sub(OWED_MAX)).for_each(|entry| _ = self.local.dequeued(&entry));
+        owed.drain(..owed.len().saturating_sub(OWED_MAX)).for_each(|entry| _ = self.shard.local.dequeued(&entry));
         self.stop_listening_for_link(account);
-        let link = self.local.mqtt.link(account);
-        (link.id, link.clock.waits_since) = (self.router.rng.u64(..), None);
+        let link = self.shard.local.mqtt.link(account);
+        (link.id, link.clock.waits_since) = (self.shard.router.rng.u64(..), None);
         owed.into_iter().for_each(|entry| link.push(entry));
         self.begin_listening_for_link(account);
-        self.local.begin_round(account);
+        self.shard.local.begin_round(account);
     }
 
     /// Tells all other links of the account who has connected.
     fn announce_arrivals<I: Io>(&mut self, io: &mut I, account: AccountNo) {
-        let link = self.local.mqtt.link(account);
+        let link = self.shard.local.mqtt.link(account);
         if link.arrivals.is_empty() {
             return;
         }
@@ -179,43 +183,45 @@ impl Shard {
     }
 
     fn take_notice<I: Io>(&mut self, io: &mut I, account: AccountNo, bytes: &[u8]) {
-        let (link, now) = (self.local.mqtt.link(account), self.local.now);
+        let (link, now) = (self.shard.local.mqtt.link(account), self.shard.local.now);
         let Some(notice) = Notice::decode(bytes).ok().filter(|notice| notice.link != link.id) else { return };
         let own = link.id;
         if notice.is_new_leader {
             link.presence = Presence::Present;
-            self.local.begin_round(account);
+            self.shard.local.begin_round(account);
         }
         for Arrival { client_id, time } in notice.arrivals {
-            let Some(slot) = self.local.mqtt.link(account).find(&client_id) else { continue };
-            let since = self.local.mqtt.client(slot).logged_in_at.expect("it is enrolled");
+            let Some(slot) = self.shard.local.mqtt.link(account).find(&client_id) else { continue };
+            let since = self.shard.local.mqtt.client(slot).logged_in_at.expect("it is enrolled");
             let is_newer = (since as i64 + io.calendar() - io.now() as i64, own) > (time, notice.link);
             if !is_newer || now > since + RIVALRY_NS {
-                self.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver));
+                self.shard.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver));
             }
         }
     }
 
     /// Makes sure that an account has a link.
     pub(super) fn open_link(&mut self, account: AccountNo) {
-        if !self.local.mqtt.links.contains_key(&account) {
-            let mut link =
-                Link::new([self.router.rng.u64(..), self.router.rng.u64(..)], self.config.access.account(account));
-            if self.config.access.system_account().is_none() {
+        if !self.shard.local.mqtt.links.contains_key(&account) {
+            let mut link = Link::new(
+                [self.shard.router.rng.u64(..), self.shard.router.rng.u64(..)],
+                self.shard.config.access.account(account),
+            );
+            if self.shard.config.access.system_account().is_none() {
                 link.presence = Presence::Absent { until: u64::MAX, is_fault: false };
             }
-            self.local.mqtt.links.insert(account, link);
+            self.shard.local.mqtt.links.insert(account, link);
             self.begin_listening_for_link(account);
         }
     }
 
     /// The account in which the frames of another one travel, unseen by its clients. Without it there are only notices.
     fn carrier_of(&self, account: AccountNo) -> AccountNo {
-        self.config.access.system_account().unwrap_or(account)
+        self.shard.config.access.system_account().unwrap_or(account)
     }
 
     fn begin_listening_for_link(&mut self, account: AccountNo) {
-        let link = self.local.mqtt.link(account);
+        let link = self.shard.local.mqtt.link(account);
         for (subject, inbox) in [(link.subjects.link(link.id), Inbox::Frames), (link.subjects.links(), Inbox::Notices)]
         {
             self.listen_for_link(account, self.carrier_of(account), inbox, || subject);
@@ -230,27 +236,28 @@ impl Shard {
         inbox: Inbox,
         pattern: impl FnOnce() -> Vec<u8>,
     ) {
-        if self.local.mqtt.link(account).subs.iter().any(|(known, ..)| *known == inbox) {
+        if self.shard.local.mqtt.link(account).subs.iter().any(|(known, ..)| *known == inbox) {
             return;
         }
         let pattern = pattern();
-        let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, &pattern));
-        self.router.accounts[within].subscribe(&pattern, None, slot);
-        self.local.mqtt.inboxes.insert(slot, (account, inbox));
-        self.local.mqtt.link(account).subs.push((inbox, within, slot));
+        let slot = self.shard.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, &pattern));
+        self.shard.router.accounts[within].subscribe(&pattern, None, slot);
+        self.shard.local.mqtt.inboxes.insert(slot, (account, inbox));
+        self.shard.local.mqtt.link(account).subs.push((inbox, within, slot));
     }
 
     fn stop_listening_for_link(&mut self, account: AccountNo) {
-        for (_, within, slot) in std::mem::take(&mut self.local.mqtt.link(account).subs) {
-            self.local.mqtt.inboxes.remove(&slot);
-            self.router.accounts[within].unsubscribe(&self.local.subs.remove(slot).subject, None, slot);
+        for (_, within, slot) in std::mem::take(&mut self.shard.local.mqtt.link(account).subs) {
+            self.shard.local.mqtt.inboxes.remove(&slot);
+            self.shard.router.accounts[within].unsubscribe(&self.shard.local.subs.remove(slot).subject, None, slot);
         }
     }
 
     /// Sends a message of the server. Returns whether anybody listens.
     pub(super) fn send_for_link<I: Io>(&mut self, io: &mut I, within: AccountNo, parts: Parts<'_>) -> bool {
-        let publisher = Publisher::new(Source { conn: Purpose::Request.slot(), ..Source::of_service(self.id()) }, None);
-        self.publish_for(io, Transit::own(within, &publisher, &parts.to_message(&mut Vec::new())))
+        let publisher =
+            Publisher::new(Source { conn: Purpose::Request.slot(), ..Source::of_service(self.shard.id()) }, None);
+        self.shard.publish_for(io, Transit::own(within, &publisher, &parts.to_message(&mut Vec::new())))
     }
 }
 

@@ -294,7 +294,7 @@ impl Router {
 impl Local {
     /// Writes a burst for all of `slots`, or else for none of them.
     fn deliver_burst(&mut self, slots: &[SubSlot], burst: &Burst<'_>, publisher: &Publisher) -> bool {
-        self.bursts = self.bursts.wrapping_add(1);
+        self.buffers.bursts = self.buffers.bursts.wrapping_add(1);
         if self.tracer.observes || !slots.iter().all(|slot| self.takes_whole(*slot, burst, publisher)) {
             return false;
         }
@@ -327,7 +327,7 @@ impl Local {
     fn takes_whole(&mut self, slot: SubSlot, burst: &Burst<'_>, publisher: &Publisher) -> bool {
         let sub = &self.subs[slot];
         // Whoever has two of the subscriptions has to see each message in both before it sees the next one.
-        let is_first = |last_burst: &mut u32| std::mem::replace(last_burst, self.bursts) != self.bursts;
+        let is_first = |last_burst: &mut u32| std::mem::replace(last_burst, self.buffers.bursts) != self.buffers.bursts;
         let Some(conn) = self.conns.get_mut(sub.conn) else {
             return is_first(&mut self.intake.last_burst) && self.intake.addressee(slot, publisher.origin).is_some();
         };

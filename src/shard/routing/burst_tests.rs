@@ -85,7 +85,7 @@ fn outcome(seed: u64, is_together: bool) -> (Vec<String>, Vec<Counters>, u32) {
     parts.iter().for_each(|part| rig.send(sender, part));
     let heard = conns.iter().map(|conn| rig.heard(*conn)).collect();
     let counters = rig.shards.iter().map(|(shard, _)| shard.local.counters).collect();
-    (heard, counters, rig.shards.iter().map(|(shard, _)| shard.local.bursts).sum())
+    (heard, counters, rig.shards.iter().map(|(shard, _)| shard.local.buffers.bursts).sum())
 }
 
 #[test]

@@ -422,6 +422,6 @@ fn bursts_of_requests_and_of_answers_keep_content_and_order() {
         }
         rig.send(client, &requests);
         assert_eq!(rig.heard(client), answers);
-        assert!(rig.shards.iter().take(shard + 1).all(|(shard, _)| shard.local.bursts > 10));
+        assert!(rig.shards.iter().take(shard + 1).all(|(shard, _)| shard.local.buffers.bursts > 10));
     }
 }
