@@ -40,7 +40,10 @@ pub(super) struct Answers {
 
 /// Answers to publishes that are committed, for each stream that delays them.
 #[derive(Debug, Default)]
-struct DelayedAcks(BTreeMap<StreamId, Vec<(Head, Box<[u8]>)>>);
+struct DelayedAcks(BTreeMap<StreamId, Vec<DelayedAck>>);
+
+/// With its text.
+type DelayedAck = (Head, Box<[u8]>);
 
 #[derive(Clone, Copy, Debug)]
 enum Head {
@@ -371,9 +374,9 @@ impl Answers {
 }
 
 impl DelayedAcks {
-    fn take_few(&mut self, of: StreamId) -> Vec<(Head, Box<[u8]>)> {
+    fn take_few(&mut self, of: StreamId) -> Vec<DelayedAck> {
         const FEW: usize = 16;
-        let inbox = |(head, text): &(Head, Box<[u8]>)| {
+        let inbox = |(head, text): &DelayedAck| {
             let Head::Ack { subject_bytes, .. } = *head else { return None };
             let reply = &text[..subject_bytes as usize];
             Some(xxhash_rust::xxh3::xxh3_64(&reply[..memchr::memrchr(b'.', reply).unwrap_or(reply.len())]))

@@ -411,11 +411,11 @@ impl Home {
             let is_late = context.store.queue_age_ns(context.now, of) >= QUEUE_AGE_NS_MAX;
             Offer { is_excess: is_late && mail.reply.is_empty(), ..Offer::new(mail.source, mail.bytes()) }
         };
-        if !context.store.has_room() && !entry.charge.is_memory() {
-            if !self.publishing.log_pressure.admits(&context.store, &context.server.budget, offer(context), context.out)
-            {
-                return self.writer().refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
-            }
+        if !context.store.has_room()
+            && !entry.charge.is_memory()
+            && !self.publishing.log_pressure.admits(&context.store, &context.server.budget, offer(context), context.out)
+        {
+            return self.writer().refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
         }
         if !self.publishing.outrun.admits(context, &mut self.agenda.answers, of, mail) {
             return self.overflow(context, of, &Waiting::Publish(WaitingPublish::new(&publish)));

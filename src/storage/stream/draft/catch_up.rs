@@ -127,7 +127,7 @@ mod tests {
     fn beyond_the_bound_publishers_wait_while_the_stream_gets_on() {
         let (mut catch_up, mut now) = (CatchUp { lag: 2 * BOUND_BYTES, ..CatchUp::default() }, Tick::new(0));
         let mut throttles_after = |catch_up: &mut CatchUp, bytes| {
-            now = now + THROTTLE_NS * 6 / 10;
+            now += THROTTLE_NS * 6 / 10;
             if bytes > 0 {
                 catch_up.advance(bytes);
             }
