@@ -142,11 +142,13 @@ pub(crate) const KEYS: &[Key<MqttOptions>] = &[
     Key::<MqttOptions>::any_text(&["host", "net"], "\"0.0.0.0\"", "Host to listen on for MQTT", |mqtt, text| {
         mqtt.host = Some(text.to_owned())
     })
-    .flag_named(&["--mqtt_host"], "host"),
+    .flag_named(&["--mqtt_host"], "host")
+    .example(),
     Key::<MqttOptions>::port(&["port"], "1883", "Port to listen on for MQTT, -1 for a random one", |mqtt, port| {
         mqtt.port = Some(port)
     })
-    .flag_named(&["--mqtt_port"], "port"),
+    .flag_named(&["--mqtt_port"], "port")
+    .example(),
     Key::<MqttOptions>::block(
         &["tls"],
         "TLS of this listener, as the top level tls",
