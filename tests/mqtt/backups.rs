@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::device::{DUP, Hello, PUBCOMP, PUBREC, PUBREL, QOS1, QOS2, RETAIN, text};
 use super::failover::{self, STREAM};
-use super::start;
+use super::{start, start_with};
 use crate::jetstream::archives::{chunks, entry, entry_with_headers};
 use crate::support::js_api::JsApi;
 use crate::support::{Server, TIMEOUT, wait_until};
@@ -177,4 +177,17 @@ fn flawed_records_are_refused_and_stray_ones_do_no_harm() {
     Hello::persistent("second").connect(&server).disconnect();
     Hello::clean("second").connect(&server).publish(QOS1, "a", "new");
     assert!(Hello::persistent("s").connect(&server).receive().ends_with(" a new"));
+}
+
+#[test]
+fn a_restore_keeps_to_the_limits_of_its_account() {
+    let session =
+        |id: char| entry_with_headers("mqtt/record", 0, 0, &format!("s\0\0\0{id}a"), &format!("\x0a\x01{id}"));
+    for limit in ["max_consumers: 5", "max_file: 2KB"] {
+        let account = format!("A {{ jetstream: {{{limit}}}, users: [{{user: a, password: x}}] }}");
+        let (_config, server) = start_with("", &format!("accounts {{ {account} }}\nno_auth_user: a"));
+        let archive = chunks(&Vec::from_iter(('a'..='z').map(session)));
+        let answer = api(&server).try_restore(STREAM, &json!({"config": store_config()}), &archive);
+        assert!(answer["error"]["description"].as_str().is_some_and(|it| it.contains("resource limits")), "{answer}");
+    }
 }

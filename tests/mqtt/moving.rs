@@ -13,7 +13,7 @@ use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::{Finished, Server, TIMEOUT, free_port, run, wait_until};
 
-const CONVERTED: &str = "3 sessions, 6 filters, 6 queued messages, 3 retained messages, 3 open exchanges of QoS 2";
+const CONVERTED: &str = "3 sessions, 6 filters, 5 queued messages, 3 retained messages, 3 open exchanges of QoS 2";
 
 /// The configuration for either server, with a store beside it.
 fn volume(keys: &str) -> Config {
@@ -98,8 +98,6 @@ fn fill(server: &Server) {
 fn go_on(server: &Server) {
     let mut sender = Hello::persistent("sender").connect(server);
     assert!(sender.is_resumed());
-    sender.send_publish(QOS2 | RETAIN | DUP, "a/held", 77, b"", "held");
-    sender.expect_ack(PUBREC, 77);
     sender.ack(PUBREL, 77);
     sender.expect_ack(PUBCOMP, 77);
     sender.publish(QOS1, "/v1.0//x", "new");
@@ -135,6 +133,29 @@ fn the_first_start_converts_the_five_streams() {
     assert_eq!(streams(&server), json!([STREAM]));
     server.restart_same_port();
     go_on(&server);
+}
+
+#[test]
+fn a_held_message_needs_the_permission_and_gives_way_to_a_new_one() {
+    let volume = volume("");
+    let users = "authorization { users: [{user: u, permissions: {publish: {deny: secret}}}] }\nno_auth_user: u";
+    volume.rewrite(&format!("{}\n{users}", std::fs::read_to_string(volume.path()).unwrap()));
+    let former = nats_server(&volume);
+    let mut sender = Hello::persistent("sender").connect(&former);
+    for (id, topic) in [(1, "secret"), (2, "open")] {
+        sender.send_publish(QOS2, topic, id, b"", "held");
+        sender.expect_ack(PUBREC, id);
+    }
+    sender.disconnect();
+    stop(former);
+    let server = volume.server().start();
+    server.await_stderr("2 open exchanges");
+    let [mut sender, mut watcher] = ["sender", "watcher"].map(|id| Hello::persistent(id).connect(&server));
+    watcher.subscribe("#", 1);
+    sender.ack(PUBREL, 1);
+    sender.expect_ack(PUBCOMP, 1);
+    ["first", "second"].into_iter().for_each(|payload| sender.publish(QOS2, "open", payload));
+    assert_eq!([watcher.receive(), watcher.receive()], ["2 open first", "2 open second"]);
 }
 
 /// The files have no consumers then.

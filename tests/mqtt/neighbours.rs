@@ -16,14 +16,20 @@ fn devices_reach_each_other_over_a_leafnode() {
     side_by_side([(Leat(2), Reference), (Reference, Leat(2)), (Leat(1), Leat(1))], |(of_hub, of_leaf)| {
         let (port, domain) = (free_port(), |name| format!("jetstream {{ store_dir: store, domain: {name} }}"));
         let accepting = format!("{}\nleafnodes {{ listen: \"127.0.0.1:{port}\" }}", domain("hub"));
-        let dialling = format!("{}\nleafnodes {{ remotes: [{{url: \"nats://127.0.0.1:{port}\"}}] }}", domain("leaf"));
+        let dialling = format!(
+            "{}\nleafnodes {{ remotes: [{{url: \"nats://127.0.0.1:{port}\", deny_exports: \"to.hub.secret\"}}] }}",
+            domain("leaf")
+        );
         let [(hub, at_hub), (leaf, at_leaf)] = [start(of_hub, "hub", &accepting), start(of_leaf, "leaf", &dialling)];
         let mut devices = [(at_hub, "hub"), (at_leaf, "leaf")].map(|(port, name)| {
             let mut device = Hello::persistent(name).connect_to(port);
-            device.subscribe(&format!("to/{name}"), 1);
+            device.subscribe(&format!("to/{name}/#"), 1);
             device
         });
         hub.talks_to(&leaf);
+        if of_leaf != Reference {
+            devices[1].publish(QOS1, "to/hub/secret", "denied");
+        }
         for (from, topic) in [(0, "to/leaf"), (1, "to/hub")] {
             for (flags, payload) in [(QOS1, "first"), (0, "second")] {
                 devices[from].publish(flags, topic, payload);

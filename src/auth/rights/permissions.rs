@@ -11,11 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::rules::{Looks, Rules};
 use crate::base::subject::{has_wildcard, is_same, overlaps};
 use crate::config::access::permissions as config;
-use crate::wire::mqtt::link::{PUBLISH_PREFIX, QUEUED_PREFIX};
-use crate::wire::mqtt::sparkplug::CERTIFICATES;
-
-/// Behind these prefixes, MQTT has copies of messages. Who is denied the original is denied those.
-const MQTT_COPIES: [&[u8]; 3] = [QUEUED_PREFIX, PUBLISH_PREFIX.as_bytes(), CERTIFICATES];
+use crate::wire::mqtt::link::PUBLISH_PREFIX;
+use crate::wire::mqtt::{COPY_PREFIXES, original_of};
 
 /// The rules of one user.
 #[derive(Debug)]
@@ -131,7 +128,7 @@ impl Permissions {
             return None;
         }
         let may_be_of_mqtt =
-            || *deny != Rules::default() && MQTT_COPIES.iter().any(|it| overlaps(&[it, &b">"[..]].concat(), subject));
+            || *deny != Rules::default() && COPY_PREFIXES.iter().any(|it| overlaps(&[it, &b">"[..]].concat(), subject));
         let is_partly_denied = has_wildcard(subject) && deny.may_overlap(subject, looks) || may_be_of_mqtt();
         Some(if is_partly_denied { Receives::Some } else { Receives::All })
     }
@@ -139,8 +136,9 @@ impl Permissions {
     /// Whether a subscription in `queue` may get a message on `subject`. Adds to `looks`.
     #[must_use]
     pub(crate) fn may_receive(&self, subject: &[u8], queue: Option<&[u8]>, looks: &mut Looks) -> bool {
-        let original = MQTT_COPIES.iter().find_map(|prefix| subject.strip_prefix(*prefix));
-        std::iter::once(subject).chain(original).all(|name| !self.subscribe.deny.matching(name, queue, looks).denies())
+        std::iter::once(subject)
+            .chain(original_of(subject))
+            .all(|name| !self.subscribe.deny.matching(name, queue, looks).denies())
     }
 }
 

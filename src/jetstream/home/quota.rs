@@ -2,12 +2,14 @@
 //!
 //! All shards share those counters, so a stream is charged once per turn and not for each message.
 
+use super::consumers::stated_max_consumers;
 use super::table::Streams;
-use super::{Context, Home};
+use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::jetstream::Server;
 use crate::jetstream::accounts::Usage;
+use crate::jetstream::api::config::refuse_if;
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::log::StreamId;
@@ -169,6 +171,22 @@ impl Held {
 }
 
 impl Streams {
+    /// Whether the account of a store of MQTT may have so many sessions there, and so many bytes of records that it is not charged for.
+    pub(super) fn check_room_for_sessions(
+        &mut self,
+        context: &Context<'_>,
+        of: StreamId,
+        sessions: usize,
+        bytes: usize,
+    ) -> Result<(), ApiError> {
+        let StreamEntry { charge, config, .. } = &self[of];
+        let limit = charge.account.and_then(|account| stated_max_consumers(context.server, account, config));
+        refuse_if(limit.is_some_and(|max| sessions as i64 > max), errors::RESOURCES_EXCEEDED)?;
+        refuse_if(!charge.has_room_to_grow(context.server), errors::INSUFFICIENT_RESOURCES)?;
+        let quota = charge.quota(context.server)?;
+        quota.map_or(Ok(()), |quota| self.check_quota(context, of, &quota, std::iter::once(bytes)))
+    }
+
     /// Whether server and account have room for messages of these sizes. The server takes the one that exceeds its limit, and none
     /// after that.
     pub(super) fn check_quota(

@@ -75,9 +75,18 @@ impl MqttHandler<'_> {
         let (slot, cid) = (entry.slot, entry.operation.cid);
         let outcome = answer.as_ref().map_or(Outcome::Done, Answer::outcome);
         match (entry.operation.action, entry.then) {
-            (Some(Action::Publish(publication)), _) => {
+            (Some(Action::Publish(publication)), then) => {
                 let origin = Source { shard: self.shard.id(), conn: slot, cid };
-                self.finish_publish(io, account, origin, &publication, answer);
+                let outcome = self.route_publish(io, account, origin, &publication, answer);
+                match then {
+                    // Routing may have closed it.
+                    _ if publication.packet_id == 0 || self.find_client(account, cid).is_none() => {}
+                    Then::Release if matches!(outcome, Outcome::Done | Outcome::Duplicate) => {
+                        self.shard.local.take_release(slot, publication.packet_id as u16);
+                    }
+                    Then::Release => self.shard.close(slot, CloseReason::Mqtt(Reason::ServerUnavailable)),
+                    _ => self.answer_publish(slot, &publication, outcome),
+                }
             }
             (Some(Action::Connect(_)), _) if !is_there => {
                 if let Some(Answer { session, .. }) = answer.filter(|_| outcome == Outcome::Done) {
@@ -90,7 +99,10 @@ impl MqttHandler<'_> {
             (Some(Action::Connect(_)), _) => self.resume_session(slot, answer),
             _ if outcome == Outcome::Displaced => self.shard.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver)),
             (Some(Action::Fetch(_)), _) if answer.is_none() => self.shard.local.end_fetches(slot),
-            (Some(Action::Release(packet_id)), _) => {
+            (Some(Action::Release(packet_id) | Action::Abandon(packet_id)), _) => {
+                if let Some(held) = answer.and_then(|answer| answer.held) {
+                    return self.publish_held(slot, packet_id as u16, &held);
+                }
                 let refusal = (outcome != Outcome::Done).then_some(Reason::PacketIdentifierNotFound);
                 self.shard.local.write_ack(slot, Ack::new(AckKind::Pubcomp, packet_id as u16, refusal));
             }
@@ -98,25 +110,25 @@ impl MqttHandler<'_> {
             (_, Then::Suback(suback)) => self.send_suback(slot, *suback, outcome == Outcome::Done),
             (_, Then::Ack(ack)) => self.shard.local.write_ack(slot, ack),
             (_, Then::Write(packet)) => self.shard.local.write_packet(slot, &packet),
-            (_, Then::Nothing | Then::Owed) => {}
+            (_, Then::Nothing | Then::Owed | Then::Release) => {}
         }
     }
 
-    /// Routes a message that the store has taken, and tells its publisher.
-    fn finish_publish<I: Io>(
+    /// Routes a message, if the store has taken it.
+    fn route_publish<I: Io>(
         &mut self,
         io: &mut I,
         account: AccountNo,
         origin: Source,
         publication: &Publication,
         answer: Option<Answer>,
-    ) {
+    ) -> Outcome {
         let (link, Marks { qos, retain, .. }) = (self.shard.local.mqtt.link(account), Marks::of(&publication.headers));
         let unstored = if retain && link.lacks_store() { Outcome::NoRoom } else { Outcome::Done };
         let outcome = answer.as_ref().map_or(unstored, Answer::outcome);
-        let (slot, packet_id, store) = (origin.conn, publication.packet_id as u16, link.store);
+        let store = link.store;
         // Nobody sends again what has no packet id, so those who can have it get it.
-        if outcome == Outcome::Done || packet_id == 0 {
+        if outcome == Outcome::Done || publication.packet_id == 0 {
             let queued = answer.filter(|answer| answer.is_queued);
             let marked = queued.map(|answer| {
                 mark_queued(
@@ -140,9 +152,11 @@ impl MqttHandler<'_> {
                 self.route_parts(io, account, origin, Parts { subject, reply: b"", ..parts });
             }
         }
-        let Some(slot) = self.find_client(account, origin.cid).filter(|found| *found == slot && packet_id != 0) else {
-            return;
-        };
+        outcome
+    }
+
+    fn answer_publish(&mut self, slot: ConnSlot, publication: &Publication, outcome: Outcome) {
+        let (qos, packet_id) = (Marks::of(&publication.headers).qos, publication.packet_id as u16);
         let client = self.shard.local.mqtt.client(slot);
         let refusal = match outcome {
             Outcome::Done | Outcome::Duplicate => None,

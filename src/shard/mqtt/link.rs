@@ -126,6 +126,8 @@ pub(super) enum Then {
     Connack,
     /// A discard that its client has not waited for.
     Owed,
+    /// Of a message that was held: its PUBREL has come already.
+    Release,
     Suback(Box<Suback>),
     Ack(Ack),
     Write(Vec<u8>),
@@ -152,6 +154,10 @@ impl Entry {
     pub(super) fn publish(publication: Box<Publication>) -> Self {
         let Marks { qos, retain, .. } = Marks::of(&publication.headers);
         Self { is_local: qos == 0 && !retain, ..Self::new(Action::Publish(publication), Then::Nothing) }
+    }
+
+    pub(super) fn followed_by(self, then: Then) -> Self {
+        Self { then, ..self }
     }
 
     fn is_publish(&self) -> bool {
@@ -206,8 +212,9 @@ impl Link {
         self.clock.waits_since.is_some_and(|since| now >= since + LATE_NS)
     }
 
+    /// Whether suspending clients has not been enough: each further one would add something.
     pub(super) fn is_choked(&self, now: u64) -> bool {
-        self.bytes > LINK_BYTES_MAX && self.is_late(now)
+        self.bytes > 2 * LINK_BYTES_MAX && self.is_late(now)
     }
 
     pub(super) fn update_gauges(&mut self, now: u64) {

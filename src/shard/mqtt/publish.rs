@@ -120,6 +120,10 @@ impl MqttHandler<'_> {
             self.shard.publish(io, slot, &parts.to_message(buffer), None);
             return Ok(());
         }
+        if self.shard.local.mqtt.link(self.shard.local.conns[slot].account).is_choked(self.shard.local.now) {
+            return Err(Reason::ServerUnavailable);
+        }
+        let client = self.shard.local.mqtt.client(slot);
         // The store knows the open ids of a persistent session.
         let is_repeated =
             qos == 2 && admitted.is_ok() && !client.unreleased.insert(packet_id) && client.session.is_none();
@@ -168,6 +172,21 @@ impl MqttHandler<'_> {
             || has_rules
                 && self.shard.local.permission(slot, mapped.as_deref().unwrap_or(parts.subject)) == Permission::Denied;
         if is_denied { Err(Reason::NotAuthorized) } else { Ok(mapped) }
+    }
+
+    /// Publishes a message that nats-server has held until the PUBREL which has now come. That server would judge it only now.
+    pub(super) fn publish_held(&mut self, slot: ConnSlot, packet_id: u16, held: &Publication) {
+        let parts = Parts::of(held);
+        let fits = parts.size() + MARK_BYTES <= self.shard.local.max_payload(slot)
+            && self.shard.config.fits_control_line(parts.subject.len());
+        let entry = match self.admit_parts(slot, parts) {
+            Ok(mapped) if fits => {
+                let parts = Parts { subject: mapped.as_deref().unwrap_or(parts.subject), ..parts };
+                Entry::publish(parts.to_publication(packet_id)).followed_by(Then::Release)
+            }
+            _ => Entry::new(Action::Abandon(packet_id.into()), Then::Nothing),
+        };
+        self.shard.local.enqueue(slot, entry);
     }
 
     /// A will is judged when its client connects.

@@ -2,6 +2,7 @@
 
 use crate::base::subject::{PatternMap, is_subset, matches, overlaps};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
+use crate::wire::mqtt::original_of;
 
 /// Several sets of rules, all of which have to allow a subject.
 #[derive(Debug)]
@@ -26,8 +27,10 @@ impl Filter {
     /// Whether a message passes, for a queue group or for those without one.
     #[inline]
     pub(crate) fn lets_message(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
-        let has = |rules: &PatternMap<SubjectRule>| rules.matching(subject).iter().any(|rule| is_about(rule, queue));
-        self.lets_ordinary && !subject.starts_with(b"$") || self.allow.iter().all(has) && !has(&self.deny)
+        let has = |rules: &PatternMap<SubjectRule>, name| rules.matching(name).iter().any(|rule| is_about(rule, queue));
+        let is_denied = || std::iter::once(subject).chain(original_of(subject)).any(|name| has(&self.deny, name));
+        self.lets_ordinary && !subject.starts_with(b"$")
+            || self.allow.iter().all(|rules| has(rules, subject)) && !is_denied()
     }
 
     /// Whether all messages are known to pass whose subjects begin with these tokens.

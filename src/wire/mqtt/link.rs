@@ -136,7 +136,7 @@ pub(crate) struct Operation {
     /// Of that connection; zero if it has none in the store.
     #[prost(uint32, tag = 3)]
     pub(crate) session: u32,
-    #[prost(oneof = "Action", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "Action", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub(crate) action: Option<Action>,
 }
 
@@ -163,6 +163,9 @@ pub(crate) enum Action {
     Completed(u32),
     #[prost(message, tag = 12)]
     Fetch(Fetch),
+    /// A PUBREL for a [held](Answer::held) message that its client may not publish.
+    #[prost(uint32, tag = 13)]
+    Abandon(u32),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -312,6 +315,9 @@ pub(crate) struct Answer {
     pub(crate) is_present: bool,
     #[prost(message, repeated, tag = 6)]
     pub(crate) filters: Vec<Filter>,
+    /// To a release: the message has come from nats-server, which has not published it. That is to be done first.
+    #[prost(message, optional, boxed, tag = 7)]
+    pub(crate) held: Option<Box<Publication>>,
 }
 
 impl From<Outcome> for Answer {

@@ -64,6 +64,16 @@ pub(crate) const PINGRESP: &[u8] = &[0xD0, 0];
 /// The largest number of variable length, and so the most bytes of a packet behind its fixed header.
 pub(crate) const LENGTH_MAX: usize = (1 << 28) - 1;
 
+/// Behind these prefixes there are copies of messages. Who is denied the original is denied those.
+pub(crate) const COPY_PREFIXES: [&[u8]; 3] =
+    [link::QUEUED_PREFIX, link::PUBLISH_PREFIX.as_bytes(), sparkplug::CERTIFICATES];
+
+/// The subject of the message that one on this subject is a copy of.
+#[inline]
+pub(crate) fn original_of(subject: &[u8]) -> Option<&[u8]> {
+    COPY_PREFIXES.iter().find_map(|prefix| subject.strip_prefix(*prefix))
+}
+
 /// Where a packet lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Extent {

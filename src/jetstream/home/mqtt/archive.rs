@@ -12,6 +12,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use bytes::Bytes;
 use foldhash::fast::RandomState;
 use prost::Message;
 use roaring::RoaringTreemap;
@@ -23,8 +24,8 @@ use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, Damage};
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::storage::stream::{Inbound, SUBJECT_BYTES_MAX};
 use crate::wire::mqtt::is_text;
-use crate::wire::mqtt::link::{self, Filter, QUEUE_IDS, QUEUED_PREFIX};
-use crate::wire::mqtt::properties::Marks;
+use crate::wire::mqtt::link::{self, Filter, Publication, QUEUE_IDS, QUEUED_PREFIX};
+use crate::wire::mqtt::properties::{Marks, Properties};
 use crate::wire::mqtt::topic::Patterns;
 
 pub(in crate::jetstream::home) const RECORD: &[u8] = b"mqtt/record";
@@ -67,7 +68,18 @@ pub(in crate::jetstream::home) fn add_reply(archive: &mut ArchiveWriter, reply: 
     }
 }
 
+/// The value for a message that waits for its PUBREL.
+pub(super) fn held(subject: Bytes, payload: Bytes, retain: bool) -> Publication {
+    let mut headers = Vec::new();
+    Properties::default().put_headers(&mut headers, 2, retain);
+    Publication { subject, headers: headers.into(), payload, ..Publication::default() }
+}
+
 impl Arrival {
+    pub(in crate::jetstream::home) fn sessions(&self) -> usize {
+        self.seen.len()
+    }
+
     /// The highest number of a message in any record.
     pub(in crate::jetstream::home) fn last_named(&self) -> u64 {
         self.last_named
@@ -107,7 +119,12 @@ impl Arrival {
                 check(filter.qos <= 2 && filter.id <= SUBSCRIPTION_ID_MAX)?;
                 filter.encode_to_vec()
             }
-            Key::Unreleased(..) => Vec::new(),
+            Key::Unreleased(..) if value.is_empty() => Vec::new(),
+            Key::Unreleased(..) => {
+                let Publication { subject, headers, payload, .. } = decode(value)?;
+                check(is_valid_literal(&subject))?;
+                held(subject, payload, Marks::of(&headers).retain).encode_to_vec()
+            }
             Key::Receivers(seq) => {
                 let receivers: Receivers = decode(value)?;
                 check(seq > 0)?;

@@ -229,18 +229,12 @@ impl Work<'_, '_> {
         charge.set_memory(server, sessions.bytes());
     }
 
-    /// Whether memory lets queues grow.
-    fn has_memory(&self) -> bool {
-        self.context.server.budget.has_room_for_streams() && self.store.charge.has_room_to_grow(self.context.server)
-    }
-
-    /// Whether memory, the disk and the limits of server and account take more records, of so many bytes.
-    fn has_room_to_grow(&mut self, bytes: usize) -> bool {
+    /// Whether memory, the disk and the limits of server and account take more records, of so many bytes and `new_sessions`.
+    fn has_room_to_grow(&mut self, bytes: usize, new_sessions: usize) -> bool {
         self.charge();
-        let (context, streams) = (&*self.context, &mut *self.writer.streams);
-        let is_within = |quota| streams.check_quota(context, self.of, &quota, std::iter::once(0)).is_ok();
-        self.store.charge.quota(context.server).is_ok_and(|quota| quota.is_none_or(is_within))
-            && self.has_memory()
+        // Those that are there may go on above a limit that was lowered.
+        let sessions = if new_sessions == 0 { 0 } else { self.store.sessions.len() + new_sessions };
+        self.writer.streams.check_room_for_sessions(self.context, self.of, sessions, 0).is_ok()
             && self.context.store.has_room_for_consumer(self.of, bytes, 0)
     }
 }

@@ -8,7 +8,6 @@ use super::queue::{Queue, State};
 use super::records::{Key, SessionRecord};
 use super::retained::Fetching;
 use super::sessions::Session;
-use crate::jetstream::home::consumers::stated_max_consumers;
 use crate::wire::mqtt::link::{
     Action, Answer, Connect, Discard, Disconnect, FOREVER_S, Filter, FilterChange, Login, Operation, Outcome,
     Publication,
@@ -70,18 +69,26 @@ impl Work<'_, '_> {
             }
             Some(Action::Change(change)) => self.change_filters(session, change),
             Some(Action::Release(packet_id)) => {
-                // A release that is repeated finds nothing, and the client must not take that for a fault.
                 let key = Key::Unreleased(session, *packet_id as u16);
-                if self.read::<()>(key).is_some() {
-                    self.erase(key);
-                    self.store.sessions.unreleased -= 1;
+                if let Some(held) = self.read::<Publication>(key).filter(|held| !held.subject.is_empty()) {
+                    return Ok(Answer { held: Some(Box::new(held)), ..Answer::default() });
                 }
-                Outcome::Done
+                self.release(key)
             }
+            Some(Action::Abandon(packet_id)) => self.release(Key::Unreleased(session, *packet_id as u16)),
             Some(Action::Received(packet_id)) => self.take_answer(session, *packet_id, State::Received),
             Some(Action::Completed(packet_id)) => self.take_answer(session, *packet_id, State::Completed),
         };
         Ok(outcome.into())
+    }
+
+    /// A release that is repeated finds nothing, and the client must not take that for a fault.
+    fn release(&mut self, key: Key<'_>) -> Outcome {
+        if self.read::<()>(key).is_some() {
+            self.erase(key);
+            self.store.sessions.unreleased -= 1;
+        }
+        Outcome::Done
     }
 
     fn record_of(&self, number: u32) -> SessionRecord {
@@ -137,7 +144,6 @@ impl Work<'_, '_> {
 
     /// A session that is `found` may come back when all is full, since it may be going to empty its queue.
     fn has_room_for(&mut self, found: Option<u32>, said: &Connect) -> bool {
-        let limit = stated_max_consumers(self.context.server, self.store.account, &self.writer.streams[self.of].config);
         let (bytes, will_bytes) =
             (said.encoded_len(), |will: &Option<Publication>| will.as_ref().map_or(0, Message::encoded_len));
         match found.map(|number| will_bytes(&self.record_of(number).will)) {
@@ -145,8 +151,8 @@ impl Work<'_, '_> {
             Some(former) if bytes <= SMALL_CONNECT_BYTES => {
                 self.context.store.has_room_for_consumer(self.of, bytes, former)
             }
-            Some(_) => self.has_room_to_grow(bytes),
-            None => limit.is_none_or(|max| (self.store.sessions.len() as i64) < max) && self.has_room_to_grow(bytes),
+            Some(_) => self.has_room_to_grow(bytes, 0),
+            None => self.has_room_to_grow(bytes, 1),
         }
     }
 
@@ -279,7 +285,7 @@ impl Work<'_, '_> {
 
     fn change_filters(&mut self, session: u32, change: &FilterChange) -> Outcome {
         let is_new = |filter: &Filter| self.read::<Filter>(Key::Filter(session, &filter.text)).is_none();
-        if change.added.iter().any(is_new) && !self.has_room_to_grow(change.encoded_len()) {
+        if change.added.iter().any(is_new) && !self.has_room_to_grow(change.encoded_len(), 0) {
             return Outcome::NoRoom;
         }
         let removed = change.removed.iter().map(|text| (text, None));

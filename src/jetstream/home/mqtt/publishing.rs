@@ -75,11 +75,13 @@ impl Work<'_, '_> {
         if qos > 0 && operation.session != 0 && !is_owner {
             return Ok(self.note_exception(link, number, Outcome::Displaced));
         }
-        if has_id && self.read::<()>(unreleased).is_some() {
+        // A message that is held has not been published, so this one takes its place.
+        let former = has_id.then(|| self.read::<Publication>(unreleased)).flatten();
+        if former.as_ref().is_some_and(|held| held.subject.is_empty()) {
             return Ok(self.note_exception(link, number, Outcome::Duplicate));
         }
         // A client that releases nothing must not fill memory or disk.
-        if has_id && self.store.sessions.unreleased >= UNRELEASED_ASSURED && !self.has_room_to_grow(0) {
+        if has_id && self.store.sessions.unreleased >= UNRELEASED_ASSURED && !self.has_room_to_grow(0, 0) {
             return Ok(self.note_exception(link, number, Outcome::NoRoom));
         }
         let record = &mut self.link(link).record;
@@ -89,7 +91,7 @@ impl Work<'_, '_> {
         record.done = done;
         let records = &records[..1 + usize::from(has_id)];
         let answer = self.store_publication(publication, from, records)?;
-        self.store.sessions.unreleased += usize::from(has_id && answer.outcome() == Outcome::Done);
+        self.store.sessions.unreleased += usize::from(has_id && former.is_none() && answer.outcome() == Outcome::Done);
         match answer.outcome() {
             Outcome::Done if answer.is_queued || has_id => self.link(link).record.done = number,
             Outcome::Done => {}
@@ -115,7 +117,9 @@ impl Work<'_, '_> {
         if (retain || is_stored) && !self.context.has_room_in(self.of) {
             return Err(Later);
         }
-        if is_stored && !self.has_memory() || retain && !self.retain(publication)? {
+        if is_stored && !self.store.charge.has_room_to_grow(self.context.server)
+            || retain && !self.retain(publication)?
+        {
             return Ok(Outcome::NoRoom.into());
         }
         let is_queued = is_stored || !audience.overflowing.is_empty();

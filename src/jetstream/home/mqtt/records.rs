@@ -18,7 +18,8 @@ pub(super) enum Key<'a> {
     Progress(u32),
     /// With `f` and its text: a [`Filter`](crate::wire::mqtt::link::Filter) without that.
     Filter(u32, &'a str),
-    /// With `p` and a packet id, without a value: the session has published at QoS 2, and not released that.
+    /// With `p` and a packet id, without a value: the session has published at QoS 2, and not released that. With a
+    /// [`Publication`]: nats-server has held that until its release.
     Unreleased(u32, u16),
     /// `t` and the number of a message: its [`Receivers`]. These come behind the sessions, and in the order of the queues.
     Receivers(u64),

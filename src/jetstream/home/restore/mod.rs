@@ -57,7 +57,12 @@ impl Writer<'_> {
             }
             Change::Positions(positions) => self.adopt_positions(context, of, positions),
             Change::Schedule { subject, due } => self.reschedule(context, of, subject, due),
-            Change::Record { key, value } => records.write(context, of, key, Some(value)),
+            Change::Record { key, value, so_far } => {
+                self.streams
+                    .check_room_for_sessions(context, of, so_far.sessions(), so_far.bytes())
+                    .map_err(Rejection::Quota)?;
+                records.write(context, of, key, Some(value));
+            }
         }
         Ok(())
     }

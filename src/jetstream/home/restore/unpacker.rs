@@ -56,6 +56,8 @@ pub(super) enum Change<'a> {
     Record {
         key: &'a [u8],
         value: &'a [u8],
+        /// With this record.
+        so_far: &'a Arrival,
     },
 }
 
@@ -304,7 +306,7 @@ fn take_record(
         return Err(Halt::Full);
     }
     for (key, value) in sessions.take_record(context.now.time(), record.headers, record.payload)? {
-        apply(context, Change::Record { key: &key, value: &value })?;
+        apply(context, Change::Record { key: &key, value: &value, so_far: sessions })?;
     }
     Ok(())
 }

@@ -5,8 +5,8 @@
 //! | a session that is not clean | a session that has just disconnected, with its filters |
 //! | a message that consumers of sessions are not done with | that message once, with those sessions as its receivers |
 //! | a PUBREL without an answer | a place with its packet id in the queue, see [`releases`] |
-//! | a message that is held until its PUBREL | what a PUBLISH does here: it is queued and retained, and its packet id is noted |
-//! | a retained message | the same |
+//! | a message that is held until its PUBREL | the same, if its publisher has a persistent session |
+//! | a retained message | that message |
 //!
 //! Messages pass through. Sessions, and the subjects of retained messages, are in memory.
 
@@ -20,7 +20,7 @@ use serde_json::json;
 
 pub(crate) use self::former::Part;
 use self::former::Published;
-use super::archive::add_note;
+use super::archive::{add_note, held};
 use super::records::{Key, Progress, Receivers, SessionRecord};
 use super::retained::RETAINED_PREFIX;
 use crate::base::clock::Time;
@@ -48,8 +48,8 @@ pub(crate) struct Conversion {
     by_client_id: HashMap<String, u32>,
     by_release_subject: HashMap<Vec<u8>, u32>,
     subscriptions: PatternMap<Subscription>,
-    /// When each subject was last set, and the number of its message unless that has removed it.
-    retained: HashMap<Vec<u8>, (Time, Option<u64>)>,
+    /// For each subject, the number of its last message unless that has removed it.
+    retained: HashMap<Vec<u8>, Option<u64>>,
     last_seq: u64,
 }
 
@@ -118,7 +118,7 @@ impl Conversion {
         let taken = match part {
             Part::Sessions => self.take_session(stored),
             Part::Releases => self.take_release(stored),
-            Part::Queued => former::queued(stored).and_then(|it| self.enqueue(&it, stored.time, Some(stored.seq))),
+            Part::Queued => former::queued(stored).and_then(|it| self.enqueue(&it, stored.time, stored.seq)),
             Part::Retained => former::retained(stored).and_then(|it| self.retain(&it, stored.time)),
             Part::Held => self.take_held(stored),
         };
@@ -209,15 +209,12 @@ impl Conversion {
         }
     }
 
-    /// Queues a message for the subscriptions that wait for that number of [`Part::Queued`]; for all if it has none.
-    fn enqueue(&mut self, message: &Published<'_>, time: Time, former_seq: Option<u64>) -> Option<()> {
+    /// Queues a message for the subscriptions that wait for that number of [`Part::Queued`].
+    fn enqueue(&mut self, message: &Published<'_>, time: Time, former_seq: u64) -> Option<()> {
         let mut chosen = BTreeMap::<u32, (u8, bool)>::new();
         for Subscription { session, qos, hides_dollar, position } in self.subscriptions.matching(message.subject) {
-            let (waits, is_sent) = match (former_seq, position) {
-                (None, _) => (true, false),
-                (Some(_), None) => (false, false),
-                (Some(seq), Some(at)) => (time >= at.since && !at.state.is_done_with(seq), seq <= at.sent_seq),
-            };
+            let Some(at) = position else { continue };
+            let (waits, is_sent) = (time >= at.since && !at.state.is_done_with(former_seq), former_seq <= at.sent_seq);
             if waits && message.qos > 0 && !(*hides_dollar && message.subject.starts_with(b"$")) {
                 let so_far = chosen.entry(*session).or_default();
                 *so_far = (so_far.0.max(message.qos.min(*qos)), so_far.1 || is_sent);
@@ -245,7 +242,7 @@ impl Conversion {
         let subject = [RETAINED_PREFIX, &former::subject_in_leat(message.subject)?].concat();
         let seq = (!message.payload.is_empty()).then(|| self.add_message(&subject, message, time));
         self.summary.retained += u64::from(seq.is_some());
-        if let Some((_, Some(replaced))) = self.retained.insert(message.subject.to_vec(), (time, seq)) {
+        if let Some(Some(replaced)) = self.retained.insert(message.subject.to_vec(), seq) {
             let payload = &replaced.to_le_bytes();
             self.archive.add(&ArchiveEntry { name: REMOVAL, payload, ..ArchiveEntry::default() });
             self.summary.retained -= 1;
@@ -253,17 +250,15 @@ impl Conversion {
         Some(())
     }
 
-    /// Its publisher may have got a PUBREC, and so have forgotten it.
+    /// Its publisher may have got a PUBREC, and so have forgotten it. Whether it may publish it is decided when it releases it.
     fn take_held(&mut self, stored: &ArchiveEntry<'_>) -> Option<()> {
         let (message, client_id, packet_id) = former::held(stored)?;
-        self.enqueue(&message, stored.time, None)?;
-        if message.retain && self.retained.get(message.subject).is_none_or(|(time, _)| *time <= stored.time) {
-            self.retain(&message, stored.time)?;
-        }
         if let Some(number) = self.by_client_id.get(client_id) {
-            add_record(&mut self.archive, Key::Unreleased(*number, packet_id), &());
+            let subject = former::subject_in_leat(message.subject)?;
+            let record = held(subject.into(), message.payload.to_vec().into(), message.retain);
+            add_record(&mut self.archive, Key::Unreleased(*number, packet_id), &record);
+            self.summary.exchanges += 1;
         }
-        self.summary.exchanges += 1;
         Some(())
     }
 
