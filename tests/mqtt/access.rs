@@ -79,3 +79,24 @@ fn a_reload_takes_rights_and_users_away_and_keeps_the_others_connected() {
     assert_eq!(few.receive(), "2 secret/a x");
     assert_eq!(server.get_json("/varz")["mqtt"]["max_ack_pending"], 5);
 }
+
+#[test]
+fn publishes_and_wills_wait_for_the_rate_of_their_account() {
+    let (_config, server) =
+        start_with("", &format!("{ACCOUNTS}\nleat {{ rates: [{{account: \"*\", messages: 10}}] }}"));
+    let (mut publisher, will) = (Hello::clean("p").of("all").connect(&server), Some((&b""[..], "will", "gone")));
+    (0..16).for_each(|_| publisher.send_publish(QOS1, "a", 1, b"", "x"));
+    (0..16).for_each(|_| publisher.expect_ack(PUBACK, 1));
+    std::thread::scope(|scope| {
+        (0..16).for_each(|_| {
+            _ = scope.spawn(|| Hello { will, ..Hello::clean("").of("other") }.connect(&server).disconnect())
+        });
+    });
+    let metrics = server.get("/metrics").body;
+    for account in ["A", "B"] {
+        assert!(
+            metrics.contains(&format!("leat_account_rate_wait_seconds_total{{account=\"{account}\"}}")),
+            "{metrics}"
+        );
+    }
+}

@@ -96,6 +96,7 @@ impl Shard {
             _ if conn.closing.is_some() => {}
             Timer::Ping if conn.neighbour.is_some() => self.ping_neighbour(slot),
             Timer::Ping if conn.socket.is_mqtt => MqttHandler::of(self).check_keep_alive(slot),
+            Timer::Will => MqttHandler::of(self).pay_for_will(slot),
             Timer::Fetch => self.local.retry_fetch(slot),
             Timer::Ping => self.ping(slot),
             Timer::Expiry => self.check_expiry(slot),

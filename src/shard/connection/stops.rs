@@ -82,6 +82,10 @@ impl Stops {
         }
     }
 
+    pub(crate) fn until(&self) -> u64 {
+        self.until
+    }
+
     pub(crate) fn any(&self) -> bool {
         self.is_held() || self.is_suspended() || self.until != 0
     }

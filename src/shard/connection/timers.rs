@@ -24,6 +24,8 @@ pub(crate) enum Timer {
     Expiry,
     /// A client of MQTT may have read enough for more retained messages.
     Fetch,
+    /// Its rate limits may allow its will.
+    Will,
 }
 
 /// A connection to wake: its slot, its id, what for.

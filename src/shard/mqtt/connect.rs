@@ -15,7 +15,7 @@ use crate::wire::connect::Connect;
 use crate::wire::errors::CloseReason;
 use crate::wire::mqtt::control::{self, Connack, Fault, Packet};
 use crate::wire::mqtt::link::{self, Action, Answer, Discard, Disconnect, FOREVER_S, Login, Outcome};
-use crate::wire::mqtt::{LENGTH_MAX, Reason, Version, sparkplug};
+use crate::wire::mqtt::{LENGTH_MAX, Reason, Version, sparkplug, topic};
 
 const CLIENT_ID_BYTES_MAX: usize = 1024;
 /// What the headers of a message add to its packet at most, but for texts and correlation data.
@@ -63,10 +63,30 @@ impl MqttHandler<'_> {
 
     /// A client has logged in. It is not read until it has its CONNACK.
     pub(crate) fn begin_session(&mut self, slot: ConnSlot) {
-        let (account, cid) = (self.shard.local.conns[slot].account, self.shard.local.conns[slot].cid);
-        if self.shard.config.access.account(account).is_system {
+        if self.shard.config.access.account(self.shard.local.conns[slot].account).is_system {
             return self.fail_client(slot, &Fault(Reason::NotAuthorized, "the system account has no MQTT".into()));
         }
+        self.shard.local.conns[slot].stops.add(Stop::Service);
+        self.pay_for_will(slot);
+    }
+
+    /// Goes on when the rate limits of a client allow its will. Nobody could be held up when that is published.
+    pub(crate) fn pay_for_will(&mut self, slot: ConnSlot) {
+        let local = &mut self.shard.local;
+        if let Some(will) = local.mqtt.client(slot).connect.as_ref().and_then(|said| said.will.as_ref()) {
+            let (mut subject, bytes) = (Vec::new(), will.topic().len() + will.payload().len());
+            if topic::put_subject(&mut subject, will.topic()).is_ok() && local.awaits_tokens_for(slot, &subject, bytes)
+            {
+                let conn = &local.conns[slot];
+                return local.due.timers.set(conn.stops.until(), (slot, conn.cid, Timer::Will));
+            }
+            local.conns[slot].rate_limit.iter_mut().for_each(|limit| limit.advance());
+        }
+        self.ask_for_session(slot);
+    }
+
+    fn ask_for_session(&mut self, slot: ConnSlot) {
+        let (account, cid) = (self.shard.local.conns[slot].account, self.shard.local.conns[slot].cid);
         let said = self.shard.local.mqtt.client(slot).connect.as_mut().expect("it has not been answered");
         let (will, expiry_s, clean_start) = (said.will.take(), said.expiry_s, said.clean_start);
         let (is_named, receive_max) = (!said.client_id.is_empty(), said.receive_max);
@@ -107,7 +127,6 @@ impl MqttHandler<'_> {
             is_named.then_some(Action::Discard(Discard { client_id, login: Login::default() }))
         };
         client.will = will.map(Box::new);
-        self.shard.local.conns[slot].stops.add(Stop::Service);
         if let Some(former) = self.shard.local.mqtt.link(account).enrol(id, (slot, cid), now) {
             self.shard.close(former, CloseReason::Mqtt(Reason::SessionTakenOver));
         }
