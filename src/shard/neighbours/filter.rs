@@ -27,10 +27,11 @@ impl Filter {
     /// Whether a message passes, for a queue group or for those without one.
     #[inline]
     pub(crate) fn lets_message(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
-        let has = |rules: &PatternMap<SubjectRule>, name| rules.matching(name).iter().any(|rule| is_about(rule, queue));
-        let is_denied = || std::iter::once(subject).chain(original_of(subject)).any(|name| has(&self.deny, name));
-        self.lets_ordinary && !subject.starts_with(b"$")
-            || self.allow.iter().all(|rules| has(rules, subject)) && !is_denied()
+        let passes = |name: &[u8]| {
+            let has = |rules: &PatternMap<SubjectRule>| rules.matching(name).iter().any(|rule| is_about(rule, queue));
+            self.allow.iter().all(has) && !has(&self.deny)
+        };
+        self.lets_ordinary && !subject.starts_with(b"$") || passes(subject) && original_of(subject).is_none_or(passes)
     }
 
     /// Whether all messages are known to pass whose subjects begin with these tokens.
