@@ -546,7 +546,6 @@ impl Home {
     pub(super) fn add_memory(&self, figures: &mut Figures) {
         figures[Use::Unflushed] += self.backlogs.bytes(&self.streams);
         figures[Use::Batches] += self.pacing.bytes();
-        figures[Use::Streams] += self.mqtt.bytes();
         figures[Use::Unflushed] += self.consumers.held.bytes() + self.forwarding.bytes();
         figures[Use::Batches] += self.publishing.batch_bytes(&self.streams);
     }

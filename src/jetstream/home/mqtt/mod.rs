@@ -69,7 +69,7 @@ struct SessionStore {
     loading: Option<Loading>,
     sessions: Sessions,
     links: Links,
-    /// For its records.
+    /// For its records. Its memory counts as that of indexes does, so the largest account is refused first.
     charge: Charge,
     /// Commits all that is decided.
     pending: Pending,
@@ -120,10 +120,6 @@ impl SessionStores {
     /// Whether a turn is due, given that a read `has_found` something or not.
     pub(super) fn goes_on(&self, has_found: bool) -> bool {
         self.served.values().any(|store| store.goes_on || store.awaits_read && has_found)
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.served.values().map(|store| store.sessions.bytes()).sum()
     }
 }
 

@@ -298,9 +298,9 @@ fn take_record(
     if bytes > context.server.max_payload + RECORD_BYTES_MAX {
         return Err("a record of MQTT is too large".into());
     }
-    // The budget hears of the sessions only when they are served. Streams never get more than this share of it.
-    if !budget.has_room_for_streams() || sessions.bytes() > budget.limit() / 4 * 3 {
-        return Err("its sessions need more memory than the server has for streams".into());
+    // The budget hears of the sessions only when they are served.
+    if sessions.bytes() > budget.limit() / 4 * 3 {
+        return Err("its sessions need more memory than the server has".into());
     }
     if !context.store.has_room_for_consumer(of, bytes, 0) {
         return Err(Halt::Full);
