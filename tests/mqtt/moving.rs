@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::backups::store_config;
-use super::device::{DUP, Device, Hello, PUBCOMP, PUBREC, PUBREL, QOS1, QOS2, RETAIN};
+use super::device::{DUP, Device, Hello, PUBACK, PUBCOMP, PUBREC, PUBREL, QOS1, QOS2, RETAIN};
 use super::failover::{self, STREAM};
 use super::start;
 use crate::cluster::nodes::reference;
@@ -99,8 +99,9 @@ fn go_on(server: &Server) {
     let mut sender = Hello::persistent("sender").connect(server);
     assert!(sender.is_resumed());
     sender.ack(PUBREL, 77);
+    sender.send_publish(QOS1, "/v1.0//x", 1, b"", "new");
     sender.expect_ack(PUBCOMP, 77);
-    sender.publish(QOS1, "/v1.0//x", "new");
+    sender.expect_ack(PUBACK, 1);
 
     let mut away = Hello::persistent("away").connect(server);
     for expected in ["a waits", "a/b waits", "/v1.0//* waits", "a/\x01 waits", "a/held held", "/v1.0//x new"] {

@@ -82,7 +82,7 @@ impl MqttHandler<'_> {
                     // Routing may have closed it.
                     _ if publication.packet_id == 0 || self.find_client(account, cid).is_none() => {}
                     Then::Release if matches!(outcome, Outcome::Done | Outcome::Duplicate) => {
-                        self.shard.local.take_release(slot, publication.packet_id as u16);
+                        self.shard.local.end_claim(slot, publication.packet_id as u16);
                     }
                     Then::Release => self.shard.close(slot, CloseReason::Mqtt(Reason::ServerUnavailable)),
                     _ => self.answer_publish(slot, &publication, outcome),
@@ -99,10 +99,10 @@ impl MqttHandler<'_> {
             (Some(Action::Connect(_)), _) => self.resume_session(slot, answer),
             _ if outcome == Outcome::Displaced => self.shard.close(slot, CloseReason::Mqtt(Reason::SessionTakenOver)),
             (Some(Action::Fetch(_)), _) if answer.is_none() => self.shard.local.end_fetches(slot),
-            (Some(Action::Release(packet_id) | Action::Abandon(packet_id)), _) => {
-                if let Some(held) = answer.and_then(|answer| answer.held) {
-                    return self.publish_held(slot, packet_id as u16, &held);
-                }
+            (Some(Action::Claim(packet_id)), _) => {
+                self.publish_held(slot, packet_id as u16, answer.and_then(|answer| answer.held).as_deref());
+            }
+            (Some(Action::Release(packet_id)), _) => {
                 let refusal = (outcome != Outcome::Done).then_some(Reason::PacketIdentifierNotFound);
                 self.shard.local.write_ack(slot, Ack::new(AckKind::Pubcomp, packet_id as u16, refusal));
             }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::held::Held;
 use super::link::{Entry, Then};
 use super::window::Window;
 use super::{Client, MqttHandler, Session};
@@ -168,6 +169,7 @@ impl MqttHandler<'_> {
         let client = self.shard.local.mqtt.client(slot);
         (client.session, client.will) = (Some(session), None);
         client.window.leave_ids_to_queue();
+        client.held = Held::new(&answer.held_ids);
         self.shard.local.accept_mqtt_client(slot, answer.is_present);
         // One that is refused now stays with the session, for a user who may have it.
         answer.filters.iter().for_each(|filter| _ = self.add_filter(slot, filter));

@@ -30,9 +30,10 @@ impl MqttHandler<'_> {
             if stage == Stage::Undecided {
                 return bytes.len() - rest.len();
             }
-            let awaits_connack = stage == Stage::Open && self.shard.local.mqtt.client(slot).connect.is_some();
+            let client = (stage == Stage::Open).then(|| self.shard.local.mqtt.client(slot));
+            let awaits_store = client.is_some_and(|client| client.connect.is_some() || client.held.is_claiming);
             let outcome = match mqtt::extent(rest) {
-                _ if awaits_connack => Ok(None),
+                _ if awaits_store => Ok(None),
                 _ if stage != Stage::Open && rest[0] != kind::CONNECT << 4 => Err(Fault(
                     Reason::ProtocolError,
                     format!("the first packet is no CONNECT: {}", Quoted(&rest[..rest.len().min(16)])),

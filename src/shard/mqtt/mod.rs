@@ -16,6 +16,7 @@
 mod answers;
 mod connect;
 mod deliver;
+mod held;
 mod input;
 mod link;
 mod lookup;
@@ -32,6 +33,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 
+use self::held::Held;
 use self::link::Link;
 use self::retained::Fetches;
 use self::subscribe::SubOptions;
@@ -110,6 +112,7 @@ struct Client {
     aliases: BTreeMap<u16, Box<[u8]>>,
     /// The packet ids of its publishes at QoS 2 that it has not released.
     unreleased: HashSet<u16, RandomState>,
+    held: Held,
     backlog: Backlog,
     fetches: Fetches,
     /// Some of its subscriptions have had an identifier, or kept the retain flag.

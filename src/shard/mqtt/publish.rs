@@ -10,6 +10,7 @@ use crate::auth::AccountNo;
 use crate::shard::Local;
 use crate::shard::connection::commands::is_reserved_reply;
 use crate::shard::connection::permission::Permission;
+use crate::shard::connection::stops::Stop;
 use crate::shard::io::Io;
 use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::service::Source;
@@ -38,11 +39,11 @@ impl<'a> Parts<'a> {
         Self { subject, reply, headers, payload }
     }
 
-    fn size(&self) -> usize {
+    pub(super) fn size(&self) -> usize {
         self.headers.len() + self.payload.len()
     }
 
-    fn to_publication(self, packet_id: u16) -> Box<Publication> {
+    pub(super) fn to_publication(self, packet_id: u16) -> Box<Publication> {
         let parts = [self.subject, self.reply, self.headers, self.payload];
         let mut whole = Bytes::from(parts.concat());
         let [subject, reply, headers, payload] = parts.map(|part| whole.split_to(part.len()));
@@ -149,7 +150,7 @@ impl MqttHandler<'_> {
 
     /// Whether a client may publish a message, and what a mapping makes of its subject.
     #[inline]
-    fn admit_parts(&mut self, slot: ConnSlot, parts: Parts<'_>) -> Result<Option<Vec<u8>>, Reason> {
+    pub(super) fn admit_parts(&mut self, slot: ConnSlot, parts: Parts<'_>) -> Result<Option<Vec<u8>>, Reason> {
         let (account, has_rules) =
             (self.shard.local.conns[slot].account, self.shard.local.conns[slot].permits.is_some());
         let violation = match parts {
@@ -172,21 +173,6 @@ impl MqttHandler<'_> {
             || has_rules
                 && self.shard.local.permission(slot, mapped.as_deref().unwrap_or(parts.subject)) == Permission::Denied;
         if is_denied { Err(Reason::NotAuthorized) } else { Ok(mapped) }
-    }
-
-    /// Publishes a message that nats-server has held until the PUBREL which has now come. That server would judge it only now.
-    pub(super) fn publish_held(&mut self, slot: ConnSlot, packet_id: u16, held: &Publication) {
-        let parts = Parts::of(held);
-        let fits = parts.size() + MARK_BYTES <= self.shard.local.max_payload(slot)
-            && self.shard.config.fits_control_line(parts.subject.len());
-        let entry = match self.admit_parts(slot, parts) {
-            Ok(mapped) if fits => {
-                let parts = Parts { subject: mapped.as_deref().unwrap_or(parts.subject), ..parts };
-                Entry::publish(parts.to_publication(packet_id)).followed_by(Then::Release)
-            }
-            _ => Entry::new(Action::Abandon(packet_id.into()), Then::Nothing),
-        };
-        self.shard.local.enqueue(slot, entry);
     }
 
     /// A will is judged when its client connects.
@@ -265,6 +251,10 @@ impl Local {
     /// Takes a PUBREL.
     pub(super) fn take_release(&mut self, slot: ConnSlot, packet_id: u16) {
         let client = self.mqtt.client(slot);
+        if client.held.begin_claim(packet_id) {
+            self.conns[slot].stops.add(Stop::Service);
+            return self.enqueue(slot, Entry::new(Action::Claim(packet_id.into()), Then::Nothing));
+        }
         let is_known = client.unreleased.remove(&packet_id);
         if client.session.is_some() {
             return self.enqueue(slot, Entry::new(Action::Release(packet_id.into()), Then::Nothing));

@@ -163,9 +163,9 @@ pub(crate) enum Action {
     Completed(u32),
     #[prost(message, tag = 12)]
     Fetch(Fetch),
-    /// A PUBREL for a [held](Answer::held) message that its client may not publish.
+    /// Asks for the [held](Answer::held_ids) message with this packet id.
     #[prost(uint32, tag = 13)]
-    Abandon(u32),
+    Claim(u32),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -315,7 +315,10 @@ pub(crate) struct Answer {
     pub(crate) is_present: bool,
     #[prost(message, repeated, tag = 6)]
     pub(crate) filters: Vec<Filter>,
-    /// To a release: the message has come from nats-server, which has not published it. That is to be done first.
+    /// The packet ids of messages that nats-server has held, and not published. That is to be done before their release.
+    #[prost(uint32, repeated, tag = 8)]
+    pub(crate) held_ids: Vec<u32>,
+    /// To a claim.
     #[prost(message, optional, boxed, tag = 7)]
     pub(crate) held: Option<Box<Publication>>,
 }

@@ -68,14 +68,14 @@ impl Work<'_, '_> {
                 Outcome::Done
             }
             Some(Action::Change(change)) => self.change_filters(session, change),
-            Some(Action::Release(packet_id)) => {
-                let key = Key::Unreleased(session, *packet_id as u16);
-                if let Some(held) = self.read::<Publication>(key).filter(|held| !held.subject.is_empty()) {
-                    return Ok(Answer { held: Some(Box::new(held)), ..Answer::default() });
-                }
-                self.release(key)
+            Some(Action::Release(packet_id)) => self.release(Key::Unreleased(session, *packet_id as u16)),
+            Some(Action::Claim(packet_id)) => {
+                let held = self.read::<Publication>(Key::Unreleased(session, *packet_id as u16));
+                return Ok(Answer {
+                    held: held.filter(|it| !it.subject.is_empty()).map(Box::new),
+                    ..Answer::default()
+                });
             }
-            Some(Action::Abandon(packet_id)) => self.release(Key::Unreleased(session, *packet_id as u16)),
             Some(Action::Received(packet_id)) => self.take_answer(session, *packet_id, State::Received),
             Some(Action::Completed(packet_id)) => self.take_answer(session, *packet_id, State::Completed),
         };
@@ -101,6 +101,12 @@ impl Work<'_, '_> {
             Some(Filter { text: str::from_utf8(text).ok()?.to_owned(), ..Filter::decode(value).ok()? })
         };
         self.notes.under(&self.context.store, self.of, &prefix).filter_map(filter).collect()
+    }
+
+    fn held_ids_of(&self, number: u32) -> Vec<u32> {
+        let prefix = Key::unreleased_of(number);
+        let held = self.notes.under(&self.context.store, self.of, &prefix).filter(|(_, value)| !value.is_empty());
+        held.filter_map(|(id, _)| Some(u16::from_be_bytes(id.try_into().ok()?).into())).collect()
     }
 
     fn connect(&mut self, owner: (u64, u64), operation: u64, said: &Connect) -> Result<Answer, Later> {
@@ -138,6 +144,7 @@ impl Work<'_, '_> {
             session: number,
             is_present: record.was_present,
             filters: self.filters_of(number),
+            held_ids: self.held_ids_of(number),
             ..Answer::default()
         })
     }
