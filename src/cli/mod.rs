@@ -18,6 +18,7 @@ pub mod launch;
 pub mod manual;
 pub(crate) mod migrate;
 mod parse;
+mod remote;
 pub(crate) mod signal;
 pub(crate) mod store;
 pub mod store_tool;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 
-use super::error::Result;
-use super::login::{Endpoint, Files};
+use crate::cli::remote::error::Result;
+use crate::cli::remote::login::{Endpoint, Files};
 use crate::cli::store::help_or_refusal;
 use crate::cli::{CliError, Command};
 use crate::config::values::duration;

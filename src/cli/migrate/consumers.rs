@@ -10,11 +10,11 @@ use futures_util::future::try_join_all;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
-use super::api::ConsumerInfo;
-use super::client::Client;
-use super::error::Result;
 use super::starts::Starts;
 use crate::base::clock::Time;
+use crate::cli::remote::api::ConsumerInfo;
+use crate::cli::remote::client::Client;
+use crate::cli::remote::error::Result;
 use crate::jetstream::api::archive::ArchivedConsumer;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::RetentionPolicy;

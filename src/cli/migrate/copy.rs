@@ -10,14 +10,14 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::api::{StoredMessage, StreamInfo, StreamState};
-use super::client::Client;
-use super::error::Result;
 use super::plan::StreamPlan;
-use super::reader::Reader;
 use super::settings::staged;
 use super::upload::{self, Archive};
 use super::{Migration, say};
+use crate::cli::remote::api::{StoredMessage, StreamInfo, StreamState};
+use crate::cli::remote::client::Client;
+use crate::cli::remote::error::Result;
+use crate::cli::remote::reader::Reader;
 use crate::cli::store_tool::describe::count;
 use crate::jetstream::api::archive::STATE;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -217,6 +217,6 @@ impl<'a> Transfer<'a> {
     }
 }
 
-pub(super) fn differs(how: std::fmt::Arguments<'_>) -> super::error::Error {
+pub(super) fn differs(how: std::fmt::Arguments<'_>) -> crate::cli::remote::error::Error {
     format!("the copy differs: {how}. Delete the stream in Leat, and copy it again").into()
 }

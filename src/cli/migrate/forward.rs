@@ -7,8 +7,8 @@ use std::rc::Rc;
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 
-use super::client::{Client, Subscription};
-use super::error::Result;
+use crate::cli::remote::client::{Client, Subscription};
+use crate::cli::remote::error::Result;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::shard::routing::traced::headers;
 use crate::wire::client::OwnedMessage;

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::api::ConsumerInfo;
-use super::client::Client;
 use super::consumers::nanoseconds;
-use super::error::Result;
 use super::plan::StreamPlan;
 use super::say;
 use super::settings::local_origins;
 use super::upload::Archive;
+use crate::cli::remote::api::ConsumerInfo;
+use crate::cli::remote::client::Client;
+use crate::cli::remote::error::Result;
 use crate::jetstream::api::archive::ArchivedConsumer;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig};
 use crate::jetstream::api::config::origins::reference_hash;

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | here | the steps, over all streams |
 //! | `plan.rs` | what would be done, and what is not kept |
-//! | `copy.rs`, `reader.rs`, `upload.rs` | copying and comparing one stream |
+//! | `copy.rs`, `upload.rs` | copying and comparing one stream |
 //! | `switch.rs`, `consumers.rs` | handing it over |
 //! | `starts.rs`, `sources.rs` | positions that the origin does not tell: of consumers, and of sources |
 //! | `holders.rs` | what an interest stream keeps for copies that are switched later |
@@ -15,21 +15,15 @@
 //! | `settings.rs` | its configurations on the way |
 //! | `forward.rs` | publishers that are still at the origin |
 //! | `probe.rs` | other migrations, and links between the sides |
-//! | `api.rs`, `client.rs`, `login.rs`, `error.rs` | requests, connections, retries |
 
-mod api;
 mod arguments;
-mod client;
 mod consumers;
 mod copy;
-mod error;
 mod forward;
 mod holders;
-mod login;
 mod mqtt;
 mod plan;
 mod probe;
-mod reader;
 mod settings;
 mod sources;
 mod starts;
@@ -50,14 +44,14 @@ use tokio::time::sleep;
 pub(crate) use self::arguments::Arguments;
 use self::arguments::Step;
 pub(super) use self::arguments::{WORD, parse};
-use self::client::Client;
 use self::copy::Transfer;
-use self::error::{Cause, Result};
 use self::forward::Forwarder;
 use self::mqtt::MqttPlan;
 use self::plan::{Stage, StreamPlan};
 use self::probe::Probe;
 use self::settings::needs_fence;
+use crate::cli::remote::client::Client;
+use crate::cli::remote::error::{Cause, Result};
 use crate::cli::store_tool::describe::count;
 use crate::wire::mqtt::link::STREAM;
 

@@ -6,14 +6,14 @@ use std::fmt;
 use futures_util::future::try_join_all;
 use indicatif::HumanBytes;
 
-use super::api::{ConsumerInfo, StreamInfo};
 use super::consumers::PAUSING;
-use super::error::Result;
 use super::mqtt::{self, MqttPlan};
 use super::settings::{local_origins, needs_fence, unknown_fields};
 use super::starts::skippable;
 use super::{Migration, probe};
 use crate::base::subject::overlaps;
+use crate::cli::remote::api::{ConsumerInfo, StreamInfo};
+use crate::cli::remote::error::Result;
 use crate::cli::store_tool::describe::count;
 use crate::jetstream::api::config::consumer::DeliverPolicy;
 use crate::jetstream::api::config::consumer_rules::ConsumerCeilings;

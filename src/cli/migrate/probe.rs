@@ -10,9 +10,9 @@ use serde_json::json;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::client::Client;
-use super::error::Result;
 use super::settings::PREFIX;
+use crate::cli::remote::client::Client;
+use crate::cli::remote::error::Result;
 use crate::wire::client::OwnedMessage;
 
 /// Probes are repeated, since a subscription takes a moment to reach other servers.

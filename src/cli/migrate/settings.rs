@@ -5,8 +5,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::api::StreamInfo;
-use super::error::Result;
+use crate::cli::remote::api::StreamInfo;
+use crate::cli::remote::error::Result;
 use crate::jetstream::api::config::stream::{OWN_METADATA, RetentionPolicy, StreamConfig};
 use crate::jetstream::feed::MARKER;
 

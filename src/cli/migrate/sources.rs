@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::api::{OriginInfo, StoredMessage, StreamInfo, StreamState};
-use super::client::Client;
-use super::error::Result;
-use super::reader::Reader;
 use super::say;
+use crate::cli::remote::api::{OriginInfo, StoredMessage, StreamInfo, StreamState};
+use crate::cli::remote::client::Client;
+use crate::cli::remote::error::Result;
+use crate::cli::remote::reader::Reader;
 use crate::jetstream::api::config::origins::{StreamSource, is_identity};
 use crate::jetstream::api::config::stream::{DiscardPolicy, RetentionPolicy, StreamConfig};
 use crate::jetstream::feed::{Position, Positions};

@@ -12,13 +12,13 @@ use std::ops::RangeInclusive;
 
 use futures_util::future::try_join_all;
 
-use super::api::{ConsumerInfo, StoredMessage};
-use super::client::Client;
 use super::consumers::BATCH;
-use super::error::{Result, retry};
-use super::reader::Reader;
 use crate::base::clock::Time;
 use crate::base::subject::matches;
+use crate::cli::remote::api::{ConsumerInfo, StoredMessage};
+use crate::cli::remote::client::Client;
+use crate::cli::remote::error::{Result, retry};
+use crate::cli::remote::reader::Reader;
 use crate::jetstream::api::archive::{ConsumerState, Held, Place};
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 

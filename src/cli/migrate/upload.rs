@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::api::StoredMessage;
-use super::client::Client;
-use super::error::{Cause, Error, Result, retry};
+use crate::cli::remote::api::StoredMessage;
+use crate::cli::remote::client::Client;
+use crate::cli::remote::error::{Cause, Error, Result, retry};
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, ArchivedConsumer, CONSUMERS, REMOVAL, STATE};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StreamConfig;

@@ -33,10 +33,10 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 const ANSWERS_SID: u64 = 0;
 
 #[derive(Clone)]
-pub(super) struct Client(Rc<Shared>);
+pub(crate) struct Client(Rc<Shared>);
 
 /// The messages on some subjects, in the order of their arrival.
-pub(super) struct Subscription {
+pub(crate) struct Subscription {
     sids: Vec<u64>,
     messages: mpsc::UnboundedReceiver<(OwnedMessage, OwnedSemaphorePermit)>,
 }
@@ -63,7 +63,7 @@ struct Shared {
 }
 
 impl Client {
-    pub(super) async fn connect(endpoint: Endpoint, inbox_prefix: &str) -> Result<Self> {
+    pub(crate) async fn connect(endpoint: Endpoint, inbox_prefix: &str) -> Result<Self> {
         let connection = endpoint.connect().await?;
         let (output, commands) = mpsc::channel(OUTPUT_MAX);
         let client = Self(Rc::new(Shared {
@@ -84,27 +84,27 @@ impl Client {
         Ok(client)
     }
 
-    pub(super) fn side(&self) -> &'static str {
+    pub(crate) fn side(&self) -> &'static str {
         self.0.endpoint.side
     }
 
-    pub(super) fn info(&self) -> &ServerInfo {
+    pub(crate) fn info(&self) -> &ServerInfo {
         &self.0.info
     }
 
     /// A subject that nobody else uses, also with more tokens after it.
-    pub(super) fn new_inbox(&self) -> String {
+    pub(crate) fn new_inbox(&self) -> String {
         format!("{}.{}.S", self.0.inbox, self.new_id())
     }
 
-    pub(super) async fn publish(&self, message: &OwnedMessage) {
+    pub(crate) async fn publish(&self, message: &OwnedMessage) {
         let mut command = Vec::new();
         publish(&mut command, &message.subject, &message.reply, &message.headers, &message.payload);
         self.send(command).await;
     }
 
     /// Sends a request once.
-    pub(super) async fn request(
+    pub(crate) async fn request(
         &self,
         subject: &str,
         headers: &str,
@@ -135,7 +135,7 @@ impl Client {
     }
 
     /// Subscribes without waiting for the server.
-    pub(super) async fn subscribe(&self, subjects: &[String]) -> Subscription {
+    pub(crate) async fn subscribe(&self, subjects: &[String]) -> Subscription {
         let (sender, messages) = mpsc::unbounded_channel();
         let mut sids = Vec::new();
         for subject in subjects {
@@ -148,7 +148,7 @@ impl Client {
     }
 
     /// Ends a subscription. The messages that the server has sent until then can still be taken from it.
-    pub(super) async fn unsubscribe(&self, subscription: &Subscription) -> Result<()> {
+    pub(crate) async fn unsubscribe(&self, subscription: &Subscription) -> Result<()> {
         for sid in &subscription.sids {
             self.send(format!("UNSUB {sid}\r\n").into_bytes()).await;
         }
@@ -159,7 +159,7 @@ impl Client {
     }
 
     /// Waits until the server has carried out all that was sent, and fails if it has refused any of that.
-    pub(super) async fn flush(&self) -> Result<()> {
+    pub(crate) async fn flush(&self) -> Result<()> {
         self.ping().await?;
         self.0.complaint.take().map_or(Ok(()), |why| Err(Error::from(why).about(self.side())))
     }
@@ -285,7 +285,7 @@ impl Client {
 
 impl Subscription {
     /// `None` when it has ended.
-    pub(super) async fn next(&mut self) -> Option<OwnedMessage> {
+    pub(crate) async fn next(&mut self) -> Option<OwnedMessage> {
         self.messages.recv().await.map(|(message, _)| message)
     }
 }

@@ -1,4 +1,4 @@
-//! Why a step of a migration has failed.
+//! Why a request or a command has failed.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::wire::client::ClientError;
 
-pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// How long a server may be unavailable. An election of nats-server takes up to 20 seconds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -17,13 +17,13 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
-pub(super) struct Error {
-    pub(super) cause: Cause,
-    pub(super) text: String,
+pub(crate) struct Error {
+    pub(crate) cause: Cause,
+    pub(crate) text: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(crate) enum Cause {
     /// Nobody subscribes to the subject of a request.
     NoResponders,
     /// The request may or may not have been carried out, and may succeed later.
@@ -34,12 +34,12 @@ pub(super) enum Cause {
 }
 
 impl Error {
-    pub(super) fn unavailable(text: impl Into<String>) -> Self {
+    pub(crate) fn unavailable(text: impl Into<String>) -> Self {
         Self { cause: Cause::Unavailable, text: text.into() }
     }
 
     /// The same with what it is about in front.
-    pub(super) fn about(self, what: &str) -> Self {
+    pub(crate) fn about(self, what: &str) -> Self {
         Self { text: format!("{what}: {}", self.text), ..self }
     }
 }
@@ -78,7 +78,7 @@ impl From<ClientError> for Error {
 }
 
 /// Repeats what does no harm when it is done twice, while a server is unavailable. Each attempt is told its timeout.
-pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut(Duration) -> Result<T>) -> Result<T> {
+pub(crate) async fn retry<T>(mut attempt: impl AsyncFnMut(Duration) -> Result<T>) -> Result<T> {
     let (begun, mut timeout, mut pause) = (Instant::now(), TIMEOUT, Duration::from_millis(5));
     loop {
         let attempted = Instant::now();
@@ -95,7 +95,7 @@ pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut(Duration) -> Result<T>
 }
 
 /// `None` for a refusal with this error code.
-pub(super) fn unless<T>(err_code: u16, outcome: Result<T>) -> Result<Option<T>> {
+pub(crate) fn unless<T>(err_code: u16, outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
         Err(error) if error.cause == Cause::Refused(err_code) => Ok(None),
         outcome => outcome.map(Some),

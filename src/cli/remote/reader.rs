@@ -28,7 +28,7 @@ const WAVES: usize = 12;
 /// Fewer are under way if their answers take longer.
 const SLOW: Duration = Duration::from_millis(500);
 
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     client: &'a Client,
     stream: &'a str,
     /// All messages before this number have been read.
@@ -50,7 +50,7 @@ struct Lane {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(client: &'a Client, stream: &'a str, seqs: RangeInclusive<u64>) -> Self {
+    pub(crate) fn new(client: &'a Client, stream: &'a str, seqs: RangeInclusive<u64>) -> Self {
         let (next_seq, last_seq) = (1.max(*seqs.start()), (u64::MAX - 1).min(*seqs.end()));
         Self {
             client,
@@ -65,14 +65,14 @@ impl<'a> Reader<'a> {
     }
 
     /// The next message, the same until it is taken.
-    pub(super) async fn peek(&mut self) -> Result<Option<&StoredMessage>> {
+    pub(crate) async fn peek(&mut self) -> Result<Option<&StoredMessage>> {
         while self.ready.is_empty() && self.next_seq <= self.last_seq {
             retry(async |limit| self.read_more(limit).await.inspect_err(|_| self.slow_down())).await?;
         }
         Ok(self.ready.front())
     }
 
-    pub(super) async fn take(&mut self) -> Result<Option<StoredMessage>> {
+    pub(crate) async fn take(&mut self) -> Result<Option<StoredMessage>> {
         self.peek().await?;
         Ok(self.ready.pop_front())
     }

@@ -1,4 +1,4 @@
-//! The requests to JetStream that a migration makes, on either side.
+//! The requests to JetStream that the commands make.
 
 use std::time::Duration;
 
@@ -19,75 +19,75 @@ const NO_MESSAGE: u16 = 10037;
 const STREAM_OFFLINE: u16 = 10118;
 
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct StreamInfo {
+pub(crate) struct StreamInfo {
     /// Untyped, so that an update of the origin keeps the settings that Leat does not know.
-    pub(super) config: Value,
-    pub(super) created: WireTime,
-    pub(super) state: StreamState,
-    pub(super) mirror: Option<OriginInfo>,
-    pub(super) sources: Option<Vec<OriginInfo>>,
+    pub(crate) config: Value,
+    pub(crate) created: WireTime,
+    pub(crate) state: StreamState,
+    pub(crate) mirror: Option<OriginInfo>,
+    pub(crate) sources: Option<Vec<OriginInfo>>,
 }
 
 /// How a stream gets on with one that it copies.
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct OriginInfo {
+pub(crate) struct OriginInfo {
     #[serde(flatten)]
-    pub(super) origin: StreamSource,
-    pub(super) lag: u64,
+    pub(crate) origin: StreamSource,
+    pub(crate) lag: u64,
     /// The last message that was taken from a source. Older servers do not tell it.
-    pub(super) seq: Option<u64>,
+    pub(crate) seq: Option<u64>,
     /// Nanoseconds since a message or a heartbeat came; negative for never.
-    pub(super) active: i64,
-    pub(super) error: Option<Value>,
+    pub(crate) active: i64,
+    pub(crate) error: Option<Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct StreamState {
-    pub(super) messages: u64,
-    pub(super) bytes: u64,
-    pub(super) first_seq: u64,
-    pub(super) last_seq: u64,
-    pub(super) last_ts: WireTime,
-    pub(super) num_deleted: u64,
+pub(crate) struct StreamState {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) first_seq: u64,
+    pub(crate) last_seq: u64,
+    pub(crate) last_ts: WireTime,
+    pub(crate) num_deleted: u64,
     /// In ascending order, if they were asked for.
-    pub(super) deleted: Vec<u64>,
+    pub(crate) deleted: Vec<u64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct ConsumerInfo {
-    pub(super) name: String,
-    pub(super) created: WireTime,
-    pub(super) config: Value,
-    pub(super) delivered: Place,
-    pub(super) ack_floor: Place,
-    pub(super) num_ack_pending: u64,
-    pub(super) num_pending: u64,
+pub(crate) struct ConsumerInfo {
+    pub(crate) name: String,
+    pub(crate) created: WireTime,
+    pub(crate) config: Value,
+    pub(crate) delivered: Place,
+    pub(crate) ack_floor: Place,
+    pub(crate) num_ack_pending: u64,
+    pub(crate) num_pending: u64,
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct StoredMessage {
-    pub(super) seq: u64,
-    pub(super) time: WireTime,
-    pub(super) subject: String,
+pub(crate) struct StoredMessage {
+    pub(crate) seq: u64,
+    pub(crate) time: WireTime,
+    pub(crate) subject: String,
     #[serde(default, rename = "hdrs", deserialize_with = "from_base64")]
-    pub(super) headers: Vec<u8>,
+    pub(crate) headers: Vec<u8>,
     #[serde(default, rename = "data", deserialize_with = "from_base64")]
-    pub(super) payload: Vec<u8>,
+    pub(crate) payload: Vec<u8>,
 }
 
 /// The error in an answer, or in the acknowledgement of a publish.
 #[derive(Debug, Deserialize)]
-pub(super) struct Failure {
-    pub(super) error: Refusal,
+pub(crate) struct Failure {
+    pub(crate) error: Refusal,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Refusal {
-    pub(super) err_code: u16,
-    pub(super) description: String,
+pub(crate) struct Refusal {
+    pub(crate) err_code: u16,
+    pub(crate) description: String,
 }
 
 #[derive(Deserialize)]
@@ -106,7 +106,7 @@ struct Page<T> {
 }
 
 impl StoredMessage {
-    pub(super) fn entry(&self) -> ArchiveEntry<'_> {
+    pub(crate) fn entry(&self) -> ArchiveEntry<'_> {
         let Self { seq, time, ref subject, ref headers, ref payload } = *self;
         ArchiveEntry { name: subject.as_bytes(), time: time.0.unwrap_or(0), seq, headers, payload }
     }
@@ -114,13 +114,13 @@ impl StoredMessage {
 
 impl Client {
     /// Sends a request once. `call` is what follows `$JS.API.`, and a body of `null` is none.
-    pub(super) async fn call_once<T: DeserializeOwned>(&self, call: &str, body: &Value, limit: Duration) -> Result<T> {
+    pub(crate) async fn call_once<T: DeserializeOwned>(&self, call: &str, body: &Value, limit: Duration) -> Result<T> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let answer = self.request(&format!("$JS.API.{call}"), "", body.as_bytes(), limit).await?;
         self.read_answer(call, &answer.payload)
     }
 
-    pub(super) fn read_answer<T: DeserializeOwned>(&self, call: &str, answer: &[u8]) -> Result<T> {
+    pub(crate) fn read_answer<T: DeserializeOwned>(&self, call: &str, answer: &[u8]) -> Result<T> {
         let about = |why: &dyn std::fmt::Display| format!("{}: {call}: {why}", self.side());
         // Most answers are messages, which are parsed only once this way.
         let may_fail = memchr::memmem::find(answer, b"\"error\"").is_some();
@@ -133,40 +133,40 @@ impl Client {
     }
 
     /// Repeats a request until it is answered.
-    pub(super) async fn call<T: DeserializeOwned>(&self, call: &str, body: &Value) -> Result<T> {
+    pub(crate) async fn call<T: DeserializeOwned>(&self, call: &str, body: &Value) -> Result<T> {
         retry(async |limit| self.call_once(call, body, limit).await).await
     }
 
     /// The names of all streams, or of those that take messages on a subject.
-    pub(super) async fn stream_names(&self, subject: Option<&str>) -> Result<Vec<String>> {
+    pub(crate) async fn stream_names(&self, subject: Option<&str>) -> Result<Vec<String>> {
         self.pages("STREAM.NAMES", subject.map_or(json!({}), |subject| json!({ "subject": subject }))).await
     }
 
-    pub(super) async fn find_stream(&self, name: &str) -> Result<Option<StreamInfo>> {
+    pub(crate) async fn find_stream(&self, name: &str) -> Result<Option<StreamInfo>> {
         unless(STREAM_NOT_FOUND.err_code, self.stream(name).await)
     }
 
-    pub(super) async fn stream(&self, name: &str) -> Result<StreamInfo> {
+    pub(crate) async fn stream(&self, name: &str) -> Result<StreamInfo> {
         self.call(&format!("STREAM.INFO.{name}"), &Value::Null).await
     }
 
     /// The state of a stream with the numbers of its deleted messages.
-    pub(super) async fn detailed_state(&self, name: &str) -> Result<StreamState> {
+    pub(crate) async fn detailed_state(&self, name: &str) -> Result<StreamState> {
         let info: StreamInfo = self.call(&format!("STREAM.INFO.{name}"), &json!({ "deleted_details": true })).await?;
         Ok(info.state)
     }
 
-    pub(super) async fn update_stream(&self, name: &str, config: &Value) -> Result<()> {
+    pub(crate) async fn update_stream(&self, name: &str, config: &Value) -> Result<()> {
         self.call::<IgnoredAny>(&format!("STREAM.UPDATE.{name}"), config).await.map(drop)
     }
 
     /// The first message with this number or a later one.
-    pub(super) async fn message_from(&self, stream: &str, seq: u64, limit: Duration) -> Result<Option<StoredMessage>> {
+    pub(crate) async fn message_from(&self, stream: &str, seq: u64, limit: Duration) -> Result<Option<StoredMessage>> {
         self.match_from(stream, ">", seq, limit).await
     }
 
     /// The same among those that match a filter.
-    pub(super) async fn match_from(
+    pub(crate) async fn match_from(
         &self,
         stream: &str,
         filter: &str,
@@ -177,24 +177,24 @@ impl Client {
         Ok(unless(NO_MESSAGE, self.call_once::<Got>(&call, &body, limit).await)?.map(|got| got.message))
     }
 
-    pub(super) async fn consumers(&self, stream: &str) -> Result<Vec<ConsumerInfo>> {
+    pub(crate) async fn consumers(&self, stream: &str) -> Result<Vec<ConsumerInfo>> {
         self.pages(&format!("CONSUMER.LIST.{stream}"), json!({})).await
     }
 
     /// The stream need not exist either.
-    pub(super) async fn has_consumer(&self, stream: &str, consumer: &str) -> Result<bool> {
+    pub(crate) async fn has_consumer(&self, stream: &str, consumer: &str) -> Result<bool> {
         let info = self.call::<IgnoredAny>(&format!("CONSUMER.INFO.{stream}.{consumer}"), &Value::Null).await;
         Ok(unless(STREAM_NOT_FOUND.err_code, unless(CONSUMER_NOT_FOUND.err_code, info))?.flatten().is_some())
     }
 
     /// Pauses a consumer, or lets it go on. It may be gone.
-    pub(super) async fn pause(&self, stream: &str, consumer: &str, until: WireTime) -> Result<()> {
+    pub(crate) async fn pause(&self, stream: &str, consumer: &str, until: WireTime) -> Result<()> {
         let body = if until.is_none() { json!({}) } else { json!({ "pause_until": until }) };
         let paused = self.call::<IgnoredAny>(&format!("CONSUMER.PAUSE.{stream}.{consumer}"), &body).await;
         unless(CONSUMER_NOT_FOUND.err_code, paused).map(drop)
     }
 
-    pub(super) async fn delete_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
+    pub(crate) async fn delete_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
         let deleted = self.call::<IgnoredAny>(&format!("CONSUMER.DELETE.{stream}.{consumer}"), &Value::Null).await;
         unless(CONSUMER_NOT_FOUND.err_code, deleted).map(drop)
     }

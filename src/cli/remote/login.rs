@@ -19,23 +19,23 @@ use crate::wire::tls::{Certificate, TlsOptions};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The servers of one side, and how to log in there.
-pub(super) struct Endpoint {
+pub(crate) struct Endpoint {
     /// What messages call this side.
-    pub(super) side: &'static str,
+    pub(crate) side: &'static str,
     urls: Vec<ServerUrl>,
     signer: Option<Signer>,
     tls: ClientTls,
 }
 
-pub(super) struct Files {
-    pub(super) creds: Option<PathBuf>,
-    pub(super) ca: Option<PathBuf>,
+pub(crate) struct Files {
+    pub(crate) creds: Option<PathBuf>,
+    pub(crate) ca: Option<PathBuf>,
     /// With its key.
-    pub(super) certificate: Option<(PathBuf, PathBuf)>,
+    pub(crate) certificate: Option<(PathBuf, PathBuf)>,
 }
 
 impl Endpoint {
-    pub(super) fn new(side: &'static str, urls: &str, files: Files, is_tls_first: bool) -> Result<Self> {
+    pub(crate) fn new(side: &'static str, urls: &str, files: Files, is_tls_first: bool) -> Result<Self> {
         let about = |why: String| Error::from(why).about(side);
         let has_scheme = |scheme| urls.split(',').any(|url| url.trim().starts_with(scheme));
         if has_scheme("ws://") || has_scheme("wss://") {
@@ -52,7 +52,7 @@ impl Endpoint {
     }
 
     /// Logs in at the first server that lets it.
-    pub(super) async fn connect(&self) -> Result<NatsClient> {
+    pub(crate) async fn connect(&self) -> Result<NatsClient> {
         let mut failures = Vec::new();
         for url in &self.urls {
             match timeout(TIMEOUT, self.log_in(url)).await.unwrap_or_else(|_| Err("no answer".into())) {
