@@ -46,7 +46,7 @@
 //! | [`resolver`] | finds and keeps the JWTs of accounts | |
 //! | [`monitor`] | the HTTP endpoints and the system account, made of the values that shards report | |
 //! | [`server`] | shards on their threads, the service inside them; start, signals, drain, reload | [`server::persistence`], [`server::control`] |
-//! | [`cli`] | from arguments to exit code; `leat store`; `leat migrate`; the manual | [`cli::manual`], [`cli::store_tool`], [`cli::launch`] |
+//! | [`cli`] | from arguments to exit code; `leat store`; `leat migrate`; `leat redrive`; the manual | [`cli::manual`], [`cli::store_tool`], [`cli::launch`] |
 //! | [`verify`] | histories of what clients saw, and the checks that `leat-bench verify` and the simulator apply to them | |
 //! | `sim` | simulated clocks, sockets, networks and disks, under which tests run shards and stores | |
 //!
@@ -101,6 +101,7 @@
 //! | slow consumers | [`shard::connection`] |
 //! | services, relays, file requests | [`shard::service`] |
 //! | interest and messages between servers | [`shard::neighbours`] |
+//! | order per key; dead letters | `storage/consumer/keys.rs`; `jetstream/home/consumers/dead_letters.rs` |
 //! | MQTT: connections; the store of sessions; the protocol between them | `shard/mqtt`, `jetstream/home/mqtt`, [`wire::mqtt::link`] |
 //! | the format on disk; recovery | [`storage::log`] |
 //! | replicas in the store; elections, doubt, transfers; the meta group | `storage/store/replica`, [`storage::replication`], `jetstream/cluster` |
@@ -116,6 +117,7 @@
 //! | neighbour | a route, gateway or leafnode connection |
 //! | peer | a server with which this one replicates streams |
 //! | in doubt | of a replica: it may have forgotten votes or entries |
+//! | parked | of a message: a consumer has taken it from the stream, and it waits for its key |
 //! | set aside | of a replica: its group has another history; it is kept and not served |
 
 #![deny(unsafe_code)]

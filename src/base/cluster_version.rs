@@ -29,6 +29,8 @@ impl ClusterVersion {
     pub(crate) const UPDATE_BARRIERS: Self = Self(2);
     /// Servers describe their clients for the audits of others.
     pub(crate) const REQUESTERS: Self = Self(2);
+    /// Leaders keep the order per key, and move dead letters.
+    pub(crate) const QUEUES: Self = Self(2);
     pub(crate) const LATEST: Self = Self::DEFINITIONS;
 
     /// The one that this server tells the others.

@@ -21,6 +21,7 @@ pub(crate) mod listeners;
 mod load;
 mod machine;
 pub(crate) mod options;
+pub(crate) mod queues;
 pub(crate) mod rates;
 mod reload;
 mod sample;

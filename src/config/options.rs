@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::leafnodes::remote::Remote;
+use super::queues::Policies;
 use super::rates::Rates;
 use crate::base::subject::overlaps;
 use crate::base::sys;
@@ -219,6 +220,8 @@ pub struct Options {
     pub drops_set_aside: bool,
     /// How fast accounts and users may publish.
     pub rates: Rates,
+    /// The settings of work queues, by name.
+    pub policies: Policies,
     /// A message for a queue group stays on the server of its publisher if the group has a member there.
     pub prefers_local_members: bool,
     /// Those that are switched on.
@@ -385,6 +388,7 @@ impl Default for Options {
             commit_delay_us: 0,
             drops_set_aside: false,
             rates: Rates::default(),
+            policies: Policies::default(),
             prefers_local_members: false,
             feature_flags: Vec::new(),
         }
@@ -698,6 +702,7 @@ impl Options {
         let ignored = self.feature_flags.iter().filter(|flag| *flag != SCOPED_ACKS);
         lines.extend(ignored.map(|flag| format!("The feature flag {flag:?} has no effect")));
         lines.extend(self.rates.advice(&self.access, self.user.as_deref()));
+        lines.extend(self.policies.advice(&self.access));
         lines.extend(self.access.operators.advice(&self.access));
         lines.extend(super::access::overridden::warnings(self));
         let plain = |secret: &Option<Secret>| secret.as_ref().is_some_and(|secret| !secret.is_bcrypt());

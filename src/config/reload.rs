@@ -202,7 +202,7 @@ fn applied(key: &str, value: &str, old: &Options, new: &Options) -> Vec<String> 
         "tls" => return tls(old, new),
         "cluster" => return cluster(old, new),
         "gateway" => reloaded("gateway tls"),
-        "accounts" | "mappings" | "default_sentinel" | "resolver_tls" | "rates" => reloaded(key),
+        "accounts" | "mappings" | "default_sentinel" | "resolver_tls" | "rates" | "policies" => reloaded(key),
         "resolver_preload" | "resolver_pinned_accounts" => reloaded("accounts"),
         "server_tags" => reloaded("tags"),
         "server_metadata" => reloaded("metadata"),

@@ -718,6 +718,7 @@ impl Catalog {
             office.command(Command::Show { requester: requester.clone(), name: name.to_owned() });
             return Ok(());
         }
+        config.check_queue_settings(None, office.server().knows_queues()).map_err(ApiError::stream_config)?;
         refuse_channel(office.server(), account, name, false)?;
         self.check_room(office, account, &config, None)?;
         let requester = requester.clone();
@@ -762,6 +763,7 @@ impl Catalog {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
         let mut config = config.replacing(&known)?;
+        config.check_queue_settings(Some(&known), office.server().knows_queues()).map_err(ApiError::stream_config)?;
         self.inherit(account, &mut config);
         self.check_room(office, account, &config, Some(&known))?;
         let command = || Command::Update { requester: requester.clone(), config: config.clone() };

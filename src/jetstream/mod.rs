@@ -95,7 +95,9 @@ pub(crate) use service::JetStream;
 pub(crate) use start::{Instances, Known, known_streams, restoring_streams};
 pub(crate) use twins::{choose_among_twins, name_in_meta};
 
+use crate::base::cluster_version::ClusterVersion;
 use crate::config::jetstream::Options;
+use crate::config::queues::Policies;
 use crate::shard::memory::Budget;
 
 /// The level of the API that requests may ask for.
@@ -110,6 +112,7 @@ struct Server {
     /// The largest message that clients may publish.
     max_payload: usize,
     has_scoped_acks: bool,
+    policies: Arc<Policies>,
     system_account: Option<crate::auth::AccountNo>,
     accounts: Accounts,
     budget: Arc<Budget>,
@@ -119,4 +122,11 @@ struct Server {
     alternates: cluster::Alternates,
     stream_numbers: cluster::StreamNumbers,
     fences: cluster::Fences,
+}
+
+impl Server {
+    /// Whether each server that may come to lead a stream knows the settings of work queues.
+    fn knows_queues(&self) -> bool {
+        self.membership.mode == cluster::Mode::Standalone || self.membership.version >= ClusterVersion::QUEUES
+    }
 }

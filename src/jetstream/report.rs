@@ -10,6 +10,7 @@ use super::api::config::stream::{StorageType, StreamConfig};
 use super::api::time::WireTime;
 use super::cluster::{ClusterSnapshot, group_name};
 use crate::auth::AccountMap;
+use crate::config::queues::QueueSettings;
 use crate::storage::consumer::Pair;
 use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::{Role, Status};
@@ -150,6 +151,21 @@ pub(crate) struct ConsumerSummary {
     pub(crate) num_ack_pending: u64,
     pub(crate) num_redelivered: u64,
     pub(crate) num_waiting: u64,
+    /// `None` if it has neither an order per key nor a target for dead letters.
+    pub(crate) queue: Option<Box<QueueSummary>>,
+}
+
+/// The numbers of a consumer's keys and dead letters.
+#[derive(Clone, Debug)]
+pub(crate) struct QueueSummary {
+    pub(crate) settings: QueueSettings,
+    pub(crate) parked: u64,
+    pub(crate) is_at_parked_limit: bool,
+    pub(crate) blocked_key: Option<String>,
+    pub(crate) dead_letters_pending: u64,
+    /// Since it was opened on this server.
+    pub(crate) dead_letters_stored: u64,
+    pub(crate) dead_letter_error: Option<String>,
 }
 
 /// How far a stream is with those that it copies. Only its leader knows.

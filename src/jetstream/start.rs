@@ -150,6 +150,7 @@ impl<'a> Instances<'a> {
             system_account: None,
             max_payload: 0,
             has_scoped_acks: false,
+            policies: Arc::default(),
             budget: Arc::default(),
             accounts: Accounts::new(self.ledger.clone()),
             serves_streaming: self.serves_streaming,

@@ -119,6 +119,7 @@ use crate::base::server_id::digit;
 use crate::config::Options;
 use crate::config::access::authorization::ConnectionType;
 use crate::config::listeners::mqtt::MqttSettings;
+use crate::config::queues::Policies;
 use crate::config::rates::Rates;
 use crate::wire::info::ServerInfo;
 
@@ -187,6 +188,8 @@ pub struct Config {
     pub max_file_store: Option<i64>,
     /// How fast clients may publish.
     pub rates: Arc<Rates>,
+    /// See [`Options::policies`].
+    pub policies: Arc<Policies>,
     /// See [`Options::prefers_local_members`].
     pub prefers_local_members: bool,
     /// Subjects for the acknowledgements of JetStream name domain and account.
@@ -226,6 +229,7 @@ impl Config {
             access,
             info,
             rates: Arc::new(options.rates.clone()),
+            policies: Arc::new(options.policies.clone()),
             prefers_local_members: options.prefers_local_members,
             has_scoped_acks: options.has_scoped_acks(),
             websocket_info: None,
@@ -281,6 +285,8 @@ pub struct ServerState {
     answer_tag: [u8; 4],
     /// Whether the server wants to be rid of its clients.
     pub(crate) lame_duck: AtomicBool,
+    /// The servers behind its routes and gateways have all answered, and no Leat among them has had JetStream.
+    pub(crate) is_cluster_without_streams: AtomicBool,
     next_cid: AtomicU64,
     /// Connections of clients since start.
     accepted: AtomicU64,

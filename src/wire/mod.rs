@@ -13,6 +13,7 @@ pub(crate) mod burst;
 pub mod client;
 pub(crate) mod cluster;
 pub(crate) mod connect;
+pub(crate) mod dead_letters;
 pub(crate) mod errors;
 pub(crate) mod frames;
 pub(crate) mod headers;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use crate::config::grammar::Value;
 use crate::config::keys::{Key, compare, read, switch};
+use crate::config::queues::Policies;
 use crate::config::rates::Rates;
 use crate::config::{IoMethod, Options, values};
 
@@ -103,6 +104,16 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         |options, item, reader| Rates::read(item, reader).map(|rates| options.rates = rates),
     )
     .compared(compare!(rates, |_| String::new()))
+    .live()
+    .example(),
+    Key::<Options>::other(
+        &["policies"],
+        "array of maps",
+        "[ { stream: ORDERS, consumer: \"*\", order_by: subject } ]",
+        "Order per key and dead letters, by the names of streams and consumers; see `leat manual queues`",
+        |options, item, reader| Policies::read(item, reader).map(|policies| options.policies = policies),
+    )
+    .compared(compare!(policies, |_| String::new()))
     .live()
     .example(),
     switch!(

@@ -7,7 +7,7 @@
 //! What is made of the files of nats-server ([`super::filestore`]) has further entries, such as [`SOURCE`]. A backup
 //! that Leat sends has none of them. Only that of a store of MQTT has entries that nats-server does not know (`home/mqtt/archive.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use super::config::stream::is_default;
 use super::filestore::backup::{BEGINNINGS, Backup};
 use super::time::WireTime;
 use crate::base::clock::Time;
+use crate::config::queues::Cause;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_signed};
 use crate::wire::s2;
 
@@ -90,6 +91,11 @@ pub(crate) struct ConsumerState {
     /// How often messages came again. Those that are not pending have reached `max_deliver`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) redelivered: BTreeMap<u64, u64>,
+    /// Only in Leat: those of `pending` that were never delivered, and those that are dead letters.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unsent: BTreeSet<u64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) dead_letters: BTreeMap<u64, Cause>,
 }
 
 impl ConsumerState {

@@ -114,6 +114,7 @@ impl Home {
         self.sourcing().abandon(context, of);
         self.drop_work(context, of);
         let mut entry = self.streams.remove(of).expect("it was there a moment ago");
+        self.streams.listen_for_dead_letters(context, of);
         entry.charge.set(context.server, 0);
         entry.schedules.set_timer(&mut self.agenda.timers, of, None);
         self.consumer_handler().begin_closing(context, of, *entry);

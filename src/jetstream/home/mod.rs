@@ -21,7 +21,7 @@
 //! | Part of [`Home`] | Has |
 //! |---|---|
 //! | [`Streams`] | the [`StreamEntry`] of each stream that is led here, and the [`assignments`] of the cluster |
-//! | [`Consumers`] | consumers with their receivers, pull requests and deliveries that wait for a commit |
+//! | [`Consumers`] | consumers with their receivers, pull requests, deliveries that wait for a commit, and dead letters |
 //! | [`Positions`], [`Notes`] | how far sources are copied and when schedules are due, in the store |
 //! | [`Agenda`] | the [`Answers`], tasks and [`Timers`] that the other parts leave for later |
 //! | [`Publishing`] | publishers that wait for the log; the guard against circles of republishing |
@@ -51,6 +51,7 @@ mod backup;
 mod batches;
 mod channels;
 mod consumers;
+mod dead_letters;
 mod definitions;
 mod earlier_ttls;
 mod forwarding;
@@ -318,6 +319,8 @@ enum Timer {
     PullCheck(ConsumerKey),
     /// A consumer whose receiver had much waiting goes on.
     Resume(ConsumerKey),
+    /// The target of a consumer's dead letters has not answered, or is to be tried again.
+    DeadLetters(ConsumerKey),
     /// The copy of another stream, by its key, is looked after.
     Sourcer(StreamId, u64),
     /// A consumer that was paused until then goes on.
@@ -448,10 +451,13 @@ impl Home {
         self.streams.find(account, name.as_bytes()).or_else(|| self.restores.find(account, name))
     }
 
-    /// Takes what has come to a subscription with [`COPIES`] in its tag: for a backup, a restore, a sourcer or the sessions of MQTT.
+    /// Takes what has come to a subscription with [`COPIES`] in its tag: for a backup, a restore, a sourcer, dead letters or MQTT.
     pub(super) fn copied(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         if self.mqtt.has(of) && mail.subject.starts_with(crate::wire::mqtt::link::PREFIX.as_bytes()) {
             return self.mqtt.hear(context, of, mail.payload);
+        }
+        if mail.subject.starts_with(crate::wire::dead_letters::PREFIX.as_bytes()) {
+            return self.dead_letter_mail(context, of, mail);
         }
         let is_for_backup = mail.subject.starts_with(ACKS);
         if !is_for_backup && !self.restores.has(of) {
@@ -496,6 +502,7 @@ impl Home {
                 }
                 Timer::PullCheck(key) => self.consumers.check_pulls(timers, context.now.tick(), key),
                 Timer::Resume(key) => context.store.wake_consumer(key),
+                Timer::DeadLetters(key) => self.consumers.queues.movers.wake(key),
                 Timer::Sourcer(of, key) => self.look_after_sourcer(context, of, key),
                 Timer::EndOfPause(key, until) => self.consumers.pause_ended(context, &mut self.agenda, key, until),
                 Timer::Batches(of) => self.streams.abandon_batches(context, of),
@@ -514,6 +521,7 @@ impl Home {
             }
         }
         self.consumers.drop_deserted_pulls(context, around);
+        self.consumers.move_dead_letters(context, &self.streams, &mut self.agenda.timers, around.interest);
         self.consumers.share_changed_pulls(context, &self.streams.assignments);
         for (of, marked) in std::mem::take(&mut self.agenda.marked) {
             self.writer().republish_marker(context, of, &marked);
@@ -561,6 +569,7 @@ impl Home {
             || self.streams.has_uncharged()
             || self.scans.goes_on()
             || self.mqtt.goes_on(has_found)
+            || self.consumers.queues.movers.goes_on(store, has_found)
             || self.backlogs.budget.goes_on()
             || !self.agenda.marked.is_empty();
         let is_committed = || self.agenda.answers.are_due(store) || self.consumers.held.are_due(store);

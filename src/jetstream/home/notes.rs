@@ -1,5 +1,5 @@
-//! What the store remembers of streams beside their messages: when schedules are due, how far sources are copied, and the
-//! sessions of MQTT.
+//! What the store remembers of streams beside their messages: when schedules are due, how far sources are copied, why
+//! workers have terminated dead letters, and the sessions of MQTT.
 //!
 //! Each kind has one set of the store for all streams in files. A key is the stream's number, eight bytes with the most
 //! significant first, and a name. One more key tells which kind the set is of.
@@ -27,6 +27,11 @@ impl Notes {
     /// Finds the set that has the key `identity`.
     pub(super) fn open(store: &Store, identity: &'static [u8]) -> Self {
         Self { identity, set: store.sets().find(|set| store.value(*set, identity).is_some()) }
+    }
+
+    /// Those of a store that has none.
+    pub(super) fn unwritten(identity: &'static [u8]) -> Self {
+        Self { identity, set: None }
     }
 
     /// The set that has the notes of a stream, and what their keys begin with.

@@ -58,7 +58,7 @@ impl Home {
             positions: Positions::open(store),
             unfinished: unfinished.into_iter().map(|(of, _)| of).filter(is_certain).collect(),
             has_started: false,
-            consumers: Default::default(),
+            consumers: super::Consumers::open(store),
             agenda: Default::default(),
             publishing: Default::default(),
             backlogs: Default::default(),
@@ -173,6 +173,7 @@ impl Home {
             self.drop_work(context, of);
         }
         self.streams.get_mut(of).expect("it was there a moment ago").account = None;
+        self.streams.listen_for_dead_letters(context, of);
     }
 
     /// Serves a stream that the store has, and its consumers.
@@ -194,6 +195,8 @@ impl Home {
         }
         self.streams.note_growth(of);
         self.open_session_store(context, of);
+        self.streams.listen_for_dead_letters(context, of);
+        self.streams.warn_of_queue_settings(context.server, of);
         self.streams.warn_of_deferred_interest(context, of);
         self.streams.begin_ttl_scan(context, &mut self.agenda.timers, of);
         self.consumer_handler().open_remaining_consumers(context, of);

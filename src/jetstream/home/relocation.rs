@@ -109,9 +109,10 @@ impl Home {
         // A stream in memory has had no notes.
         let unnoted = entry.intake.sourcers.all_positions().filter(|_| entry.config.storage == StorageType::Memory);
         let positions = positions.chain(unnoted.map(|(key, position)| self.positions.for_replica(key, position)));
-        let sessions =
-            self.mqtt.notes.of_stream(&context.store, of).map(|(name, value)| self.mqtt.notes.for_replica(name, value));
-        let conversion = Some(schedules.chain(positions).chain(sessions).chain(entry.restoration_note()).collect());
+        let others = [&self.mqtt.notes, &self.consumers.queues.movers.notes]
+            .into_iter()
+            .flat_map(|notes| notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value)));
+        let conversion = Some(schedules.chain(positions).chain(others).chain(entry.restoration_note()).collect());
         self.streams.assignments.get_mut(of).expect("it has an assignment").conversion = conversion;
         self.close(context, of);
         context.report(HomeReport::Leads { number: self.streams.assignments[of].number, is_leading: false });
@@ -130,7 +131,7 @@ impl Home {
     }
 
     fn drop_unreplicated_notes(&self, context: &mut Context<'_>, of: StreamId) {
-        [&self.schedule_notes, self.positions.notes(), &self.mqtt.notes]
+        [&self.schedule_notes, self.positions.notes(), &self.mqtt.notes, &self.consumers.queues.movers.notes]
             .iter()
             .for_each(|notes| notes.drop_unreplicated(context, of));
     }

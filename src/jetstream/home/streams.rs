@@ -346,6 +346,8 @@ impl Home {
         self.streams.insert(of, entry);
         self.streams.note_growth(of);
         self.open_session_store(context, of);
+        self.streams.listen_for_dead_letters(context, of);
+        self.streams.warn_of_queue_settings(context.server, of);
         self.sourcing().configure(context, of, Occasion::Configured(pending));
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
         let options = InfoOptions { did_create: true, after: pending, ..InfoOptions::default() };
@@ -405,6 +407,7 @@ impl Home {
         let pending =
             self.agenda.answers.announce_stream(context, of, pending, account, &old.name, StreamEvent::Updated);
         self.streams.insert(of, entry);
+        self.streams.listen_for_dead_letters(context, of);
         if self.streams[of].config.replicas() != old.replicas() {
             self.rescale(context, of);
         } else if gets_interest {
@@ -472,6 +475,8 @@ impl Home {
         self.positions.notes().retain(context, of, |_| false);
         self.mqtt.close(context, self.streams.copies_tag(of), of);
         self.mqtt.notes.retain(context, of, |_| false);
+        self.consumers.queues.movers.notes.retain(context, of, |_| false);
+        self.streams.listen_for_dead_letters(context, of);
         if let Some(account) = entry.account {
             self.forwarding.resubscribe(context, &self.streams, account, of, Some(&entry.config), None);
             let name = &entry.config.name;
@@ -531,7 +536,7 @@ impl Home {
         state: State,
     ) {
         let (entry, answer_type) = (&self.streams[of], &*requester.answer_type);
-        let config = shown(options.config.as_ref().unwrap_or(&entry.config));
+        let config = shown(&self.streams.with_queue_settings(of, options.config.as_ref().unwrap_or(&entry.config)));
         let mut info = self.streams.info(context, of, &config, state);
         if answer_type == "stream_info_response" {
             let server = context.server;
@@ -566,7 +571,8 @@ impl Home {
         let Ok(Some(state)) = context.store.reported_state(context.now, of, false, &mut query) else {
             return self.agenda.tasks.push(Task::Describe { gather, index, of, query });
         };
-        let info = self.streams.info(context, of, &entry.config, state);
+        let config = self.streams.with_queue_settings(of, &entry.config);
+        let info = self.streams.info(context, of, &config, state);
         let info = serde_json::to_vec(&info).expect("plain strings and numbers always serialise");
         catalog::described(context.out, gather, index, &info);
     }

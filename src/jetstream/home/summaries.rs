@@ -95,6 +95,7 @@ impl Inspector<'_> {
             num_ack_pending: info.num_ack_pending,
             num_redelivered: info.num_redelivered,
             num_waiting: info.num_waiting,
+            queue: self.consumers.queues.summary(context, key).map(Box::new),
         })
     }
 }

@@ -14,7 +14,7 @@ use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::cluster::{Assignment, Fence, Mode};
 use crate::jetstream::listening::{OF_LEADER, Pattern};
 use crate::jetstream::{Server, listening};
-use crate::shard::service::{Purpose, ServiceMessage};
+use crate::shard::service::{Purpose, ServiceMessage, Subscription};
 use crate::storage::log::StreamId;
 use crate::storage::store::ConsumerKey;
 use crate::storage::stream::Purge;
@@ -29,6 +29,8 @@ pub(in crate::jetstream) struct Streams {
     /// Streams that have changed in size.
     grown: Vec<StreamId>,
     pub(in crate::jetstream) assignments: Assignments,
+    /// Those that are served and take dead letters.
+    pub(super) dead_letter_targets: HashMap<StreamId, Subscription, RandomState>,
 }
 
 impl Index<StreamId> for Streams {
@@ -54,7 +56,8 @@ impl Streams {
         assignments: Assignments,
         grown: Vec<StreamId>,
     ) -> Self {
-        Self { tag, led: led.collect(), names: HashMap::default(), grown, assignments }
+        let (names, dead_letter_targets) = Default::default();
+        Self { tag, led: led.collect(), names, grown, assignments, dead_letter_targets }
     }
 
     pub(super) fn tag(&self) -> u64 {

@@ -197,6 +197,11 @@ impl JetStream {
         self.server.has_scoped_acks = config.has_scoped_acks;
         self.server.system_account = config.access.system_account();
         self.server.budget = config.budget.clone();
+        if std::mem::replace(&mut self.server.policies, config.policies.clone()) != config.policies {
+            for (home, log) in self.homes.iter_mut().zip(&mut *env.logs) {
+                home.apply_policies(context!(self, env, log));
+            }
+        }
         self.raise_limits(env.logs, config);
         env.logs.iter_mut().for_each(|log| log.groups.announce_handovers());
         let changes =

@@ -347,9 +347,9 @@ impl Config {
     /// Subjects that clients may not publish to: servers talk to each other there, some of it in the system account.
     pub(crate) fn is_reserved_subject(&self, account: AccountNo, subject: &[u8]) -> bool {
         let is_system = || self.access.account(account).is_system;
-        [&b"_GR_."[..], b"$GR.", crate::shard::system::TUNNEL_PREFIX.as_bytes(), mqtt::link::PREFIX.as_bytes()]
+        ["_GR_.", "$GR.", crate::shard::system::TUNNEL_PREFIX, mqtt::link::PREFIX, crate::wire::dead_letters::PREFIX]
             .iter()
-            .any(|prefix| subject.starts_with(prefix))
+            .any(|prefix| subject.starts_with(prefix.as_bytes()))
             || subject.starts_with(b"$NRG.") && !is_system()
     }
 }

@@ -116,7 +116,7 @@ impl ApiSubject {
 
 /// Whether a subject is one of the server's APIs, or near enough to one that no topic of MQTT may stand for it.
 pub(crate) fn is_closed_to_mqtt(subject: &[u8]) -> bool {
-    let prefixes: [&[u8]; 7] = [b"$JS.", b"$SYS.", b"$MQTT.", b"_STAN.", b"$NRG.", b"$GR.", b"_GR_."];
+    let prefixes: [&[u8]; 8] = [b"$JS.", b"$SYS.", b"$MQTT.", b"$LEAT.", b"_STAN.", b"$NRG.", b"$GR.", b"_GR_."];
     prefixes.iter().any(|prefix| subject.starts_with(prefix)) || ApiSubject::of(subject).is_some()
 }
 

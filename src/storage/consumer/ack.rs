@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::config::AckPolicy;
 use super::event::{Event, TerminatedBy};
-use super::ledger::PendingAck;
+use super::ledger::{EntryIndex, PendingAck};
 use super::redelivery::Delay;
 use super::state::{Consumer, Pair};
 use crate::base::clock::{Clock, Tick};
@@ -51,7 +51,7 @@ impl Consumer {
         if !self.was_delivered(seq) {
             return Reply::Ignored;
         }
-        let Some(place) = self.ledger.find(seq) else { return Reply::Known };
+        let Some(place) = self.find_under_way(seq) else { return Reply::Known };
         let touched = touched(self.ledger.get(place));
         self.clear_delay(seq);
         if delay_ns > 0 {
@@ -70,7 +70,7 @@ impl Consumer {
         if !self.was_delivered(seq) {
             return Reply::Ignored;
         }
-        let Some(place) = self.ledger.find(seq) else { return Reply::Known };
+        let Some(place) = self.find_under_way(seq) else { return Reply::Known };
         let touched = touched(self.ledger.get(place));
         let owner = self.ledger.get(place).owner;
         self.clear_delay(seq);
@@ -78,13 +78,21 @@ impl Consumer {
         Reply::Done(touched)
     }
 
+    pub(super) fn find_under_way(&self, seq: u64) -> Option<EntryIndex> {
+        self.ledger.find(seq).filter(|place| self.ledger.get(*place).is_under_way())
+    }
+
     /// Whether a message is to come again at once because of a NAK.
     pub(crate) fn is_refused(&self, seq: u64) -> bool {
         self.ledger.find(seq).is_some_and(|place| self.ledger.get(place).is_refused())
     }
 
-    /// A message is not to come again although it was not dealt with. [`Event::Terminated`] tells.
+    /// A message is not to come again although it was not dealt with. [`Event::Terminated`] tells, unless it is a dead letter.
     pub fn terminate(&mut self, now: Tick, seq: u64) -> Reply {
+        if let Some(reply) = self.terminate_to_dead_letter(seq) {
+            self.note_activity(now);
+            return reply;
+        }
         let place = self.ledger.find(seq);
         let terminated = place.map(|place| *self.ledger.get(place));
         let reply = self.ack(now, seq);
@@ -96,7 +104,7 @@ impl Consumer {
 
     /// Nanoseconds since the last delivery of a message that is to be acknowledged, or since the last word of it.
     pub(crate) fn open_for(&self, now: Tick, seq: u64) -> Option<i64> {
-        let entry = self.ledger.get(self.ledger.find(seq)?);
+        let entry = self.ledger.get(self.find_under_way(seq)?);
         let delay = self.redelivery.delays.get(&seq).map(|delay| delay.duration_ns);
         let wait = delay.unwrap_or_else(|| self.wait_ns(entry.owner, entry.deliveries));
         (!entry.is_queued()).then(|| (now - entry.deadline).saturating_add(wait))
@@ -121,12 +129,15 @@ impl Consumer {
         self.config.ack != AckPolicy::None && seq <= self.delivered.stream_seq
     }
 
-    fn ack_one(&mut self, seq: u64) -> Reply {
+    pub(super) fn ack_one(&mut self, seq: u64) -> Reply {
         let lowest = self.ledger.first().is_some_and(|first| first.seq == seq);
         let Some(place) = lowest.then_some(0).or_else(|| self.ledger.find(seq)) else {
             self.ack_given_up(seq);
             return Reply::Known;
         };
+        if self.ledger.get(place).is_unsent() {
+            return Reply::Ignored;
+        }
         let entry = self.ledger.remove(place);
         self.account_acknowledged(&entry);
         if lowest {
@@ -181,6 +192,10 @@ impl Consumer {
         if !self.redelivery.delays.is_empty() {
             self.redelivery.delays.remove(&entry.seq);
         }
+        if !self.dead_letters.causes.is_empty() {
+            self.dead_letters.causes.remove(&entry.seq);
+        }
+        self.keys.iter_mut().for_each(|keys| keys.removed(entry.seq));
         self.give_back(entry.owner);
     }
 
@@ -223,6 +238,6 @@ impl Consumer {
     }
 }
 
-fn touched(entry: &PendingAck) -> Touched {
+pub(super) fn touched(entry: &PendingAck) -> Touched {
     Touched { consumer_seq: entry.consumer_seq, deliveries: entry.deliveries }
 }

@@ -44,6 +44,16 @@ pub enum Want {
         /// Who gets it.
         to: Target,
     },
+    /// The [key](Consumer::learn_key) of this message. If the stream does not hold it any longer: [`Consumer::removed`].
+    Key {
+        /// Its sequence number.
+        seq: u64,
+    },
+    /// That of the message which [`Want::New`] would want.
+    NextKey {
+        /// The lowest sequence number of interest.
+        from: u64,
+    },
     /// Nothing before something happens or [`Consumer::next_deadline`] comes.
     Nothing,
 }
@@ -112,7 +122,7 @@ pub(super) struct DeliveryNumbers {
 impl DeliveryNumbers {
     /// Whether the next delivery has a number. Asks for more in time.
     #[inline]
-    fn may_take(&mut self, changes: &mut Changes) -> bool {
+    pub(super) fn may_take(&mut self, changes: &mut Changes) -> bool {
         if self.commits_deliveries {
             // Only its creation and a reset reserve any, and their answers come first.
             return changes.recording && self.reserved_durable >= self.reserved;
@@ -160,12 +170,16 @@ impl Consumer {
                 self.redelivery.queue.pop_front();
                 continue;
             };
-            let Some(to) = self.taker_again(place) else { break };
+            let is_known = self.keys.as_ref().is_none_or(|keys| keys.knows(seq));
+            let Some(to) = self.taker_again(place).filter(|_| is_known) else { break };
             if self.config.used_up(self.ledger.get(place).deliveries) {
-                self.give_up(place);
+                self.exhaust(place);
                 continue;
             }
             return if self.numbers.may_take(&mut self.changes) { Want::Again { seq, to } } else { Want::Nothing };
+        }
+        if self.is_ordered() {
+            return self.next_by_key();
         }
         if self.num_pending == 0 {
             self.pace.pacing = None;
@@ -178,10 +192,7 @@ impl Consumer {
         if self.is_full() || self.pace.pacing.as_mut().is_some_and(|pacing| !pacing.allows(now)) {
             return Want::Nothing;
         }
-        if let Some(requests) = &mut self.requests {
-            requests.pass_over(self.config.pins, self.num_pending, self.ledger.len() as u64, &mut self.events);
-        }
-        let Some(to) = self.taker_new() else { return Want::Nothing };
+        let Some(to) = self.choose_taker_new() else { return Want::Nothing };
         if !self.numbers.may_take(&mut self.changes) {
             return Want::Nothing;
         }
@@ -196,7 +207,8 @@ impl Consumer {
     ///
     /// After a read, `next` is asked again first: what it wants may be another message by then.
     pub(crate) fn deliver(&mut self, now: Tick, to: Target, found: &FoundMessage) -> Step {
-        let queued = self.ledger.find(found.seq).filter(|place| self.ledger.get(*place).is_queued());
+        let is_ready = self.keys.as_ref().is_some_and(|keys| keys.is_ready(found.seq));
+        let queued = self.ledger.find(found.seq).filter(|place| is_ready || self.ledger.get(*place).is_queued());
         let is_new = match self.each.first() {
             Some(&seq) => found.seq == seq,
             None => found.seq >= self.next_seq,
@@ -222,7 +234,8 @@ impl Consumer {
             }
             Target::Request(id) => {
                 let deliveries = queued.map_or(1, |place| self.ledger.get(place).deliveries.saturating_add(1));
-                if !self.charge_request(id, found, deliveries, self.num_pending - u64::from(queued.is_none())) {
+                let left = self.undelivered() - u64::from(is_ready || queued.is_none());
+                if !self.charge_request(id, found, deliveries, left) {
                     return Step::Again;
                 }
                 NOBODY
@@ -250,14 +263,14 @@ impl Consumer {
                 self.deliver_new(now, found, owner)
             }
         };
-        Step::Send(Delivery { consumer_seq, deliveries, num_pending: self.num_pending })
+        Step::Send(Delivery { consumer_seq, deliveries, num_pending: self.undelivered() })
     }
 
     /// Right after a delivery to `to`: how many times in a row [`Consumer::next`] would want a new message for it, unless
     /// its bytes run out. Zero where that has to be decided for each one.
     pub(crate) fn credit(&self, now: Tick, to: Target) -> u64 {
         let is_timed = self.pace.bucket.is_some() || self.pace.pacing.is_some() || now >= self.ledger.earliest();
-        if is_timed || !self.redelivery.queue.is_empty() || !self.each.is_empty() {
+        if is_timed || !self.redelivery.queue.is_empty() || !self.each.is_empty() || self.is_ordered() {
             return 0;
         }
         let of_recipient = match to {
@@ -326,6 +339,7 @@ impl Consumer {
         entry.owner = owner;
         let deadline = now + self.wait_ns(owner, deliveries);
         self.ledger.wait(place, deadline);
+        self.keys.iter_mut().for_each(|keys| keys.unparked(seq));
         self.clear_delay(seq);
         self.redelivery.repeated += u64::from(deliveries == 2);
         if self.redelivery.queue.front() == Some(&seq) {
@@ -382,7 +396,11 @@ impl Consumer {
         self.members.ack_wait_ns(owner).unwrap_or_else(|| self.config.wait_ns(deliveries))
     }
 
-    fn taker_new(&self) -> Option<Target> {
+    pub(super) fn choose_taker_new(&mut self) -> Option<Target> {
+        let (undelivered, unacknowledged) = (self.undelivered(), self.unacknowledged());
+        if let Some(requests) = &mut self.requests {
+            requests.pass_over(self.config.pins, undelivered, unacknowledged, &mut self.events);
+        }
         if self.members.is_empty() {
             return self.taker_request();
         }
@@ -400,17 +418,27 @@ impl Consumer {
 
     fn taker_request(&self) -> Option<Target> {
         let requests = self.requests.as_ref()?;
-        requests.choose(self.config.pins, self.num_pending, self.ledger.len() as u64).map(Target::Request)
+        requests.choose(self.config.pins, self.undelivered(), self.unacknowledged()).map(Target::Request)
     }
 
     /// Its number may stay in the queue, which passes over such.
     pub(super) fn give_up(&mut self, place: usize) {
+        let PendingAck { seq, consumer_seq, deliveries, .. } = *self.ledger.get(place);
+        self.give_up_silently(place);
+        self.events.push(Event::MaxDeliveries { seq, consumer_seq, deliveries });
+    }
+
+    pub(super) fn give_up_silently(&mut self, place: usize) {
         let entry = self.ledger.remove(place);
         self.account_removed(&entry);
         self.redelivery.exhausted.insert(entry.seq);
         self.changes.exhausted(entry.seq);
-        let PendingAck { seq, consumer_seq, deliveries, .. } = entry;
-        self.events.push(Event::MaxDeliveries { seq, consumer_seq, deliveries });
+    }
+
+    /// No member holds a message any more.
+    pub(super) fn disown(&mut self, place: usize) {
+        let owner = std::mem::replace(&mut self.ledger.get_mut(place).owner, NOBODY);
+        self.give_back(owner);
     }
 
     pub(super) fn hold(&mut self, owner: u16) {

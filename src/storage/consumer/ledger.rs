@@ -49,6 +49,10 @@ enum State {
     Queued {
         is_refused: bool,
     },
+    /// It waits for its [key](super::keys).
+    Parked,
+    /// It is a [dead letter](super::dead_letters).
+    Dead,
 }
 
 impl PendingAck {
@@ -62,6 +66,24 @@ impl PendingAck {
 
     pub(super) fn is_refused(&self) -> bool {
         self.state == State::Queued { is_refused: true }
+    }
+
+    pub(super) fn is_parked(&self) -> bool {
+        self.state == State::Parked
+    }
+
+    /// Whether nobody can have it, and so nobody acknowledge it.
+    pub(super) fn is_unsent(&self) -> bool {
+        self.is_parked() && self.deliveries == 0
+    }
+
+    pub(super) fn is_dead(&self) -> bool {
+        self.state == State::Dead
+    }
+
+    /// Whether it waits for its acknowledgement or its redelivery.
+    pub(super) fn is_under_way(&self) -> bool {
+        matches!(self.state, State::Waiting | State::Queued { .. })
     }
 }
 
@@ -79,12 +101,13 @@ pub(super) struct Ledger {
     earliest: Tick,
     live: usize,
     queued: usize,
+    parked: usize,
 }
 
 impl Default for Ledger {
     fn default() -> Self {
         let (entries, minima) = (VecDeque::new(), VecDeque::new());
-        Self { entries, before: 0, minima, earliest: NEVER, live: 0, queued: 0 }
+        Self { entries, before: 0, minima, earliest: NEVER, live: 0, queued: 0, parked: 0 }
     }
 }
 
@@ -100,6 +123,10 @@ impl Ledger {
     /// How many are queued for redelivery.
     pub(super) fn queued(&self) -> usize {
         self.queued
+    }
+
+    pub(super) fn parked(&self) -> usize {
+        self.parked
     }
 
     /// No deadline is earlier than this.
@@ -183,25 +210,28 @@ impl Ledger {
 
     /// Gives an entry a deadline; it is not queued any longer.
     pub(super) fn wait(&mut self, place: EntryIndex, deadline: Tick) {
-        let entry = &mut self.entries[place];
-        if entry.is_queued() {
-            self.queued -= 1;
-        }
-        entry.state = State::Waiting;
-        entry.deadline = deadline;
+        self.set_state(place, State::Waiting).deadline = deadline;
         self.note(self.chunk(place), deadline);
     }
 
     /// Marks an entry as queued. Returns false if it was.
     pub(super) fn queue(&mut self, place: EntryIndex) -> bool {
-        let entry = &mut self.entries[place];
-        if entry.is_queued() {
+        if self.entries[place].is_queued() {
             return false;
         }
-        entry.state = State::Queued { is_refused: false };
-        entry.deadline = NEVER;
+        self.set_state(place, State::Queued { is_refused: false }).deadline = NEVER;
         self.queued += 1;
         true
+    }
+
+    /// Its deadline stays, and has no effect before [`Ledger::wait`].
+    pub(super) fn park(&mut self, place: EntryIndex) {
+        self.set_state(place, State::Parked);
+        self.parked += 1;
+    }
+
+    pub(super) fn bury(&mut self, place: EntryIndex) {
+        self.set_state(place, State::Dead).deadline = NEVER;
     }
 
     /// The same after a NAK.
@@ -260,20 +290,21 @@ impl Ledger {
         self.earliest = earliest;
     }
 
-    /// Marks all entries as queued, whether they were or not, and tells their numbers in order.
+    /// Marks all entries that are under way as queued, whether they were or not, and tells their numbers in order.
     pub(super) fn queue_all(&mut self, mut queued: impl FnMut(u64)) {
-        for entry in self.entries.iter_mut().filter(|entry| entry.state != State::Hole) {
+        self.queued = 0;
+        for entry in self.entries.iter_mut().filter(|entry| entry.is_under_way()) {
             entry.state = State::Queued { is_refused: false };
             entry.deadline = NEVER;
+            self.queued += 1;
             queued(entry.seq);
         }
-        self.queued = self.live;
     }
 
-    /// Applies `change` to each entry in order; what it returns becomes the deadline, and the entry is not queued.
+    /// Applies `change` to each entry that is under way; what it returns becomes the deadline, and the entry is not queued.
     pub(super) fn rewrite(&mut self, mut change: impl FnMut(&mut PendingAck) -> Option<Tick>) {
         for place in 0..self.entries.len() {
-            if self.entries[place].state != State::Hole
+            if self.entries[place].is_under_way()
                 && let Some(deadline) = change(&mut self.entries[place])
             {
                 self.wait(place, deadline);
@@ -284,7 +315,7 @@ impl Ledger {
     pub(super) fn clear(&mut self) {
         self.entries.clear();
         self.minima.clear();
-        (self.before, self.earliest, self.live, self.queued) = (0, NEVER, 0, 0);
+        (self.before, self.earliest, self.live, self.queued, self.parked) = (0, NEVER, 0, 0, 0);
     }
 
     /// Gives back memory that an idle consumer does not need.
@@ -308,12 +339,20 @@ impl Ledger {
         self.earliest = self.earliest.min(deadline);
     }
 
-    fn hole(&mut self, place: EntryIndex) {
+    /// Takes an entry off the count of its former state.
+    #[inline]
+    fn set_state(&mut self, place: EntryIndex, state: State) -> &mut PendingAck {
         let entry = &mut self.entries[place];
-        if entry.is_queued() {
-            self.queued -= 1;
+        match std::mem::replace(&mut entry.state, state) {
+            State::Queued { .. } => self.queued -= 1,
+            State::Parked => self.parked -= 1,
+            State::Hole | State::Waiting | State::Dead => {}
         }
-        entry.state = State::Hole;
+        entry
+    }
+
+    fn hole(&mut self, place: EntryIndex) {
+        self.set_state(place, State::Hole);
         self.live -= 1;
     }
 

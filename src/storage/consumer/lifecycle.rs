@@ -144,7 +144,8 @@ impl Consumer {
         }
         let requests = self.requests.get_or_insert_default();
         if ask.no_wait {
-            let available = self.num_pending + self.ledger.queued() as u64;
+            let ready = self.keys.as_ref().map_or(0, |keys| keys.ready_count());
+            let available = self.num_pending + (self.ledger.queued() + ready) as u64;
             if available == 0 && ask.expires.is_none() {
                 return Err(NotAccepted::NoMessages);
             }

@@ -1,9 +1,10 @@
 //! A consumer: one delivery cursor over a stream, with members or pull requests, acknowledgements and redelivery.
 //!
-//! A pure state machine: no I/O, no clock, no randomness. It never sees a message. It says what it wants
+//! A pure state machine: no I/O, no clock, no randomness. It keeps no message. It says what it wants
 //! ([`Consumer::next`]: this message again, or the first new one from here on), whoever drives it finds the message and
 //! hands it over ([`Consumer::deliver`]), and the answer says how to send it. Filters are matched by the driver too.
 //! A sole recipient gets the new messages that follow on [credit](Consumer::credit), without the question.
+//! With an [order per key](keys) it asks for the key of each message first. Failed messages may become [`dead_letters`].
 //!
 //! # How it is driven
 //! * Creation: resolve [`Start`] to an [`Origin`] through the stream, [`Consumer::new`], count the matching messages
@@ -37,9 +38,11 @@
 
 mod ack;
 mod config;
+mod dead_letters;
 mod delivery;
 mod event;
 mod inactivity;
+mod keys;
 mod ledger;
 mod lifecycle;
 pub(crate) mod progress;
@@ -60,6 +63,7 @@ pub(crate) use config::LIST_MAX;
 pub use config::{
     AckPolicy, Choice, Config, Counts, Invalid, OnReturn, Pace, Rate, RedeliveryOrder, RestartDeadline, Sharing, Start,
 };
+pub(crate) use dead_letters::DeadLetter;
 pub use delivery::{Delivery, FoundMessage, Step, Target, Want};
 pub use event::{Ended, Event, TerminatedBy};
 pub use lifecycle::{Left, Occupied};

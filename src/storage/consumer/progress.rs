@@ -1,11 +1,14 @@
 //! How far a consumer is: for a consumer elsewhere that is to go on from there.
 
+use std::collections::BTreeMap;
+
 use super::config::{AckPolicy, Config, Invalid};
 use super::ledger::{NOBODY, PendingAck};
 use super::records::persist::{NUMBER_MAX, RESERVED_BLOCK};
 use super::redelivery::Delay;
 use super::state::{Consumer, Origin, Pair};
 use crate::base::clock::{Clock, Time};
+use crate::config::queues::Cause;
 
 /// How far a consumer is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,6 +21,8 @@ pub(crate) struct Progress {
     pub(crate) pending: Vec<Unacknowledged>,
     /// Messages that have reached `max_deliver` unacknowledged. An interest stream keeps them.
     pub(crate) exhausted: Vec<u64>,
+    /// Which of `pending` are dead letters.
+    pub(crate) dead_letters: BTreeMap<u64, Cause>,
 }
 
 /// A message that waits for its acknowledgement.
@@ -43,8 +48,14 @@ impl Consumer {
             deliveries: entry.deliveries,
             due: self.redelivery.delays.get(&entry.seq).map(|delay| delay.since.saturating_add(delay.duration_ns)),
         });
-        let exhausted = self.redelivery.exhausted.iter().collect();
-        Progress { delivered: self.delivered, ack_floor: self.floor, pending: pending.collect(), exhausted }
+        let (exhausted, dead_letters) = (self.redelivery.exhausted.iter().collect(), self.dead_letters.causes.clone());
+        Progress {
+            delivered: self.delivered,
+            ack_floor: self.floor,
+            pending: pending.collect(),
+            exhausted,
+            dead_letters,
+        }
     }
 
     /// A consumer that goes on where another one was. Then the caller does as after [`Consumer::new`].
@@ -79,6 +90,8 @@ impl Consumer {
                 consumer.redelivery.repeated += u64::from(held.deliveries > 1);
             }
         }
+        consumer.dead_letters.causes.clone_from(&progress.dead_letters);
+        consumer.open_dead_letters();
         if consumer.config.ack != AckPolicy::None {
             let exhausted = progress.exhausted.iter().filter(|seq| (1..=delivered.stream_seq).contains(seq));
             consumer.redelivery.exhausted.extend(exhausted);

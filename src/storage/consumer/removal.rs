@@ -20,7 +20,9 @@ impl Consumer {
         let lowest = self.ledger.first().map(|entry| entry.seq);
         self.remove_pending(first, last, |consumer, entry| {
             consumer.account_acknowledged(entry);
-            consumer.tell_terminated(entry, TerminatedBy::Removal);
+            if !entry.is_unsent() {
+                consumer.tell_terminated(entry, TerminatedBy::Removal);
+            }
         });
         if lowest != self.ledger.first().map(|entry| entry.seq) {
             self.raise_floor();
@@ -57,7 +59,9 @@ impl Consumer {
         self.remove_pending(0, last, |consumer, entry| {
             consumer.account_removed(entry);
             consumer.changes.acknowledged(entry.seq);
-            consumer.floor.consumer_seq = consumer.floor.consumer_seq.max(entry.consumer_seq);
+            // The number of a parked message may not have been used.
+            let consumer_seq = entry.consumer_seq.min(consumer.delivered.consumer_seq);
+            consumer.floor.consumer_seq = consumer.floor.consumer_seq.max(consumer_seq);
         });
         self.floor.stream_seq = self.floor.stream_seq.max(last);
         if self.ledger.is_empty() {
@@ -95,6 +99,7 @@ impl Consumer {
         self.redelivery.exhausted.remove_range(last + 1..);
         self.remove_pending(last + 1, u64::MAX, Self::account_removed);
         self.ledger.pack();
+        self.forget_keys();
         self.delivered.stream_seq = self.delivered.stream_seq.min(last);
         self.floor.stream_seq = self.floor.stream_seq.min(last);
     }
@@ -110,6 +115,8 @@ impl Consumer {
             }
         }
         self.ledger.clear();
+        self.forget_keys();
+        self.dead_letters.clear();
         self.redelivery.queue.clear();
         self.redelivery.delays.clear();
         self.each = Default::default();

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use super::config::{AckPolicy, Config, Invalid};
+use super::dead_letters::DeadLetters;
 use super::delivery::DeliveryNumbers;
 use super::event::Event;
 use super::inactivity::Inactivity;
+use super::keys::Keys;
 use super::ledger::{Ledger, NEVER};
 use super::recipients::members::Members;
 use super::recipients::pace::DeliveryPace;
@@ -72,6 +74,8 @@ pub struct Info {
     pub(crate) num_redelivered: u64,
     /// Matching messages not delivered yet.
     pub(crate) num_pending: u64,
+    /// Those of them that wait for their key.
+    pub(crate) num_parked: u64,
     /// Pull requests that wait.
     pub(crate) num_waiting: u64,
 }
@@ -92,6 +96,9 @@ pub struct Consumer {
     pub(super) num_pending: u64,
     pub(super) ledger: Ledger,
     pub(super) redelivery: Redeliveries,
+    /// `None` without an order per key.
+    pub(super) keys: Option<Box<Keys>>,
+    pub(super) dead_letters: DeadLetters,
     pub(super) members: Members,
     /// `None` as long as there has never been one.
     pub(super) requests: Option<Box<Requests>>,
@@ -156,11 +163,22 @@ impl Consumer {
             delivered_at: self.delivered_at,
             ack_floor: self.floor,
             acknowledged_at: self.acknowledged_at,
-            num_ack_pending: self.ledger.len() as u64,
+            num_ack_pending: self.unacknowledged(),
             num_redelivered,
-            num_pending: self.num_pending,
+            num_pending: self.undelivered(),
+            num_parked: self.ledger.parked() as u64,
             num_waiting: self.requests.as_ref().map_or(0, |requests| requests.len() as u64),
         }
+    }
+
+    #[inline]
+    pub(super) fn unacknowledged(&self) -> u64 {
+        (self.ledger.len() - self.ledger.parked()) as u64
+    }
+
+    #[inline]
+    pub(super) fn undelivered(&self) -> u64 {
+        self.num_pending + self.ledger.parked() as u64
     }
 
     /// The first sequence number from which a new message may be delivered: for counting what is pending.
@@ -259,7 +277,8 @@ impl Consumer {
 
     /// What its unacknowledged messages take on the heap.
     pub(crate) fn ledger_bytes(&self) -> usize {
-        self.ledger.heap_bytes() + self.redelivery.waiting_bytes()
+        let of_keys = self.keys.as_ref().map_or(0, |keys| keys.heap_bytes());
+        self.ledger.heap_bytes() + self.redelivery.waiting_bytes() + of_keys + self.dead_letters.heap_bytes()
     }
 
     /// Bytes on the heap, roughly; the consumer itself not counted.
@@ -284,7 +303,7 @@ impl Consumer {
         let mut deadline = self.next_expiry().unwrap_or(NEVER);
         if !self.is_idle() {
             let mut work = self.ledger.earliest();
-            let new_waits = self.num_pending > 0 && !self.is_full();
+            let new_waits = self.undelivered() > 0 && !self.is_full();
             if new_waits && let Some(due) = self.pace.pacing.as_ref().and_then(|pacing| pacing.ready_at()) {
                 work = work.min(due);
             }
@@ -332,6 +351,6 @@ impl Consumer {
     /// Whether so many messages wait for acknowledgement that no new ones are delivered.
     pub(super) fn is_full(&self) -> bool {
         self.config.ack != AckPolicy::None
-            && self.config.max_ack_pending.is_some_and(|most| self.ledger.len() >= most.get() as usize)
+            && self.config.max_ack_pending.is_some_and(|most| self.unacknowledged() >= most.get().into())
     }
 }

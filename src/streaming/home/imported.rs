@@ -121,7 +121,7 @@ impl Importer {
             delivered: pair(last_sent),
             ack_floor: pair(floor),
             pending: held.collect(),
-            exhausted: Vec::new(),
+            ..Progress::default()
         };
         let Some((key, _)) = store.resume_consumer(now, of, config, &progress, &what.encode_to_vec())? else {
             return Ok(());

@@ -191,9 +191,9 @@ fn stream_subjects(settings: &Settings, account: AccountNo, crossing: Crossing) 
     let requests = CLIENT_SUBJECTS.iter().map(|(subject, _)| *subject).filter(|_| !crossing.requests);
     let mut imports =
         Vec::from_iter(requests.chain(replication.into_iter().filter(|_| facts.is_system)).map(str::to_owned));
-    // Likewise one store answers the links of MQTT.
+    // Likewise one store answers the links of MQTT, and one stream takes a dead letter.
     if !crossing.requests && settings.access.system_account().is_none_or(|system| system == account) {
-        imports.push(format!("{}>", crate::wire::mqtt::link::PREFIX));
+        imports.extend([crate::wire::mqtt::link::PREFIX, crate::wire::dead_letters::PREFIX].map(|it| format!("{it}>")));
     }
     let own = settings.info.domain.iter().filter(|_| !crossing.requests).map(|domain| format!("$JS.{domain}.API.>"));
     Flows { exports: imports.iter().cloned().chain(own).collect(), imports }

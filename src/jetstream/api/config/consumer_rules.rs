@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
+use super::queues::SHOWN_PREFIX;
 use super::stream::{REQUIRED_LEVEL, RetentionPolicy, StreamConfig};
 use super::stream_rules::{DESCRIPTION_BYTES_MAX, METADATA_BYTES_MAX, NAME_BYTES_MAX, is_valid_name};
 use super::{invalid_if, refuse_if};
@@ -106,7 +107,7 @@ impl ConsumerConfig {
             return Err(errors::CONSUMER_METADATA);
         }
         self.check_priorities()?;
-        self.metadata.retain(|key, _| key != SERVER_VERSION && key != SERVER_LEVEL);
+        self.metadata.retain(|key, _| key != SERVER_VERSION && key != SERVER_LEVEL && !key.starts_with(SHOWN_PREFIX));
         self.set_pause(self.pause_until);
         Ok(self)
     }

@@ -4,6 +4,7 @@ pub(crate) mod consumer;
 pub(crate) mod consumer_rules;
 mod features;
 pub(crate) mod origins;
+pub(crate) mod queues;
 mod session_store;
 pub(crate) mod stream;
 pub(crate) mod stream_rules;

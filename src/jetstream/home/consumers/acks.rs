@@ -147,6 +147,12 @@ impl ConsumerHandler<'_> {
                 _ => {}
             }
         }
+        if let (Verdict::Term(said), Reply::Done(_)) = (verdict, outcome)
+            && context.store.consumer(key).is_some_and(|consumer| consumer.is_dead_letter(seq))
+        {
+            self.consumers.queues.movers.note_detail(context, key, seq, said);
+            self.consumers.queues.wake(key);
+        }
         let is_removed = || context.store.stream(key.stream).is_some_and(|it| seq <= it.last_seq() && !it.is_live(seq));
         match verdict {
             Verdict::Next(payload) => {

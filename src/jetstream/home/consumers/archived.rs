@@ -51,6 +51,8 @@ impl ConsumerState {
         let exhausted = progress.exhausted.iter().map(|seq| (*seq, config.max_deliver.max(1).unsigned_abs()));
         let pending = pending.map(|held| {
             let timestamp = held.due.map_or(now, |due| due.saturating_sub(engine.wait_ns(held.deliveries)));
+            // nats-server knows no parked messages, and is to deliver them at once.
+            let timestamp = if held.deliveries == 0 { 0 } else { timestamp };
             (held.seq, Held { sequence: held.consumer_seq, timestamp })
         });
         Self {
@@ -58,11 +60,16 @@ impl ConsumerState {
             ack_floor: progress.ack_floor.into(),
             pending: pending.collect(),
             redelivered: again.map(|held| (held.seq, u64::from(held.deliveries) - 1)).chain(exhausted).collect(),
+            unsent: progress.pending.iter().filter(|held| held.deliveries == 0).map(|held| held.seq).collect(),
+            dead_letters: progress.dead_letters.clone(),
         }
     }
 
     pub(in crate::jetstream::home) fn progress(&self, engine: &consumer::Config) -> Progress {
         let pending = self.pending.iter().map(|(seq, held)| {
+            if self.unsent.contains(seq) {
+                return Unacknowledged { seq: *seq, consumer_seq: held.sequence, deliveries: 0, due: None };
+            }
             let again = self.redelivered.get(seq).copied().unwrap_or(0);
             let deliveries = u32::try_from(again).unwrap_or(u32::MAX).saturating_add(1);
             let due = Some(held.timestamp.saturating_add(engine.wait_ns(deliveries)));
@@ -73,6 +80,7 @@ impl ConsumerState {
             ack_floor: self.ack_floor.pair(),
             pending: pending.collect(),
             exhausted: self.redelivered.keys().copied().filter(|seq| !self.pending.contains_key(seq)).collect(),
+            dead_letters: self.dead_letters.clone(),
         }
     }
 }

@@ -3,6 +3,7 @@
 mod acks;
 pub(super) mod archived;
 mod copiers;
+pub(super) mod dead_letters;
 pub(super) mod delivery;
 pub(super) mod held;
 pub(super) mod pause;
@@ -10,6 +11,7 @@ pub(super) mod pins;
 pub(super) mod pull;
 pub(super) mod pull_totals;
 pub(super) mod push;
+mod queues;
 mod reply_template;
 pub(super) mod resets;
 pub(super) mod shared_pulls;
@@ -22,12 +24,14 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 
 use self::archived::await_first_client;
+use self::dead_letters::Movers;
 use self::held::HeldDeliveries;
 use self::pause::remaining;
 use self::pins::Pin;
 use self::pull::PullInbox;
 use self::pull_totals::PullTotals;
 use self::push::Push;
+use self::queues::Queues;
 use self::reply_template::ReplyTemplate;
 use self::shared_pulls::SharedPulls;
 use self::start::StartSearch;
@@ -63,7 +67,7 @@ use crate::jetstream::{API_LEVEL, Server};
 use crate::shard::service::{Letter, Surroundings};
 use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Pending, StreamId};
-use crate::storage::store::{Barrier, ConsumerKey};
+use crate::storage::store::{Barrier, ConsumerKey, Store};
 use crate::storage::stream::Durability;
 
 const NAMES_PER_PAGE: usize = 1024;
@@ -90,6 +94,7 @@ pub(in crate::jetstream) struct Consumers {
     inactive: Vec<ConsumerKey>,
     pub(in crate::jetstream) tenures: Tenures,
     pub(super) held: HeldDeliveries,
+    pub(super) queues: Queues,
     pulls: SharedPulls,
     pull_totals: PullTotals,
     updates_without_room: Allowance,
@@ -315,6 +320,10 @@ fn take_name(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<(), ApiErro
 }
 
 impl Consumers {
+    pub(super) fn open(store: &Store) -> Self {
+        Self { queues: Queues { movers: Movers::open(store), ..Queues::default() }, ..Self::default() }
+    }
+
     pub(super) fn contains(&self, key: ConsumerKey) -> bool {
         self.entries.contains_key(&key)
     }
@@ -397,6 +406,10 @@ impl Consumers {
         let before = known.and_then(|key| self.entries.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
         let name = if config.name.is_empty() { random_name(context.random) } else { config.name.clone() };
+        let (server, names) = (context.server, [&*entry.account_name, &entry.config.name, &name]);
+        config
+            .check_queue_settings(before, (&server.policies, server.knows_queues()), names)
+            .map_err(ApiError::consumer)?;
         Ok(Creation {
             requester,
             of,
@@ -654,6 +667,7 @@ impl ConsumerHandler<'_> {
         entry.charge(context, key);
         self.consumers.flows.insert(flow, key);
         self.consumers.entries.insert(key, entry);
+        self.apply_queue_settings(context, key);
         self.consumers.bind(context, key);
         self.consumers.await_end_of_pause(context, &mut self.agenda.timers, key);
         await_first_client(context, key);
@@ -711,6 +725,7 @@ impl ConsumerHandler<'_> {
             entry.config = Arc::new(config);
             entry.charge(context, key);
         }
+        self.apply_queue_settings(context, key);
         self.consumers.move_to_tier(self.streams, context.server, key);
         self.consumers.plan_pull_check(&mut self.agenda.timers, context.now.tick(), key);
         if moves {
@@ -748,7 +763,7 @@ impl ConsumerHandler<'_> {
         // Somebody else may have made it just now.
         let pending = pending.max(context.store.consumer_made(key));
         let entry = &self.consumers.entries[&key];
-        let config = shown(&entry.config);
+        let config = shown(&self.consumers.queues.shown(context, key, &entry.config));
         let info = info_of(context, key, entry, &config).expect("the store has each consumer of the home");
         // Copiers of earlier versions take whatever has headers for a heartbeat.
         let is_for_copier =
@@ -793,6 +808,8 @@ impl ConsumerHandler<'_> {
         let mut entry = self.consumers.entries.remove(&key)?;
         entry.set_end_of_pause(&mut self.agenda.timers, key, None);
         self.consumers.flows.remove(&entry.flow);
+        self.consumers.queues.settings.remove(&key);
+        self.consumers.queues.movers.close(context, &mut self.agenda.timers, key);
         self.consumers.pulls.touch(context.now.tick(), key);
         if let Some(stream) = self.streams.get_mut(key.stream) {
             stream.consumers.numbers.remove(entry.name.as_bytes());
@@ -810,6 +827,7 @@ impl ConsumerHandler<'_> {
         self.note_definition(context, key, false);
         let entry = self.forget_consumer(context, key).expect("the caller has found the consumer");
         let (pending, requests) = context.delete_consumer(key);
+        self.consumers.queues.movers.delete_details(context, key);
         self.announce_deletion(context, key, &entry, requests.iter().map(|request| request.0), pending)
     }
 
@@ -834,7 +852,7 @@ impl ConsumerHandler<'_> {
     }
 
     /// Ends a consumer that the engine has found inactive, unless a client has come since, or waits for the consumer's
-    /// messages to be counted.
+    /// messages to be counted. Its dead letters keep it too.
     pub(super) fn remove_if_inactive(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
         let Some(entry) = self.consumers.entries.get(&key) else { return };
         let is_awaited = self.agenda.tasks.iter().any(|task| match task {
@@ -844,6 +862,7 @@ impl ConsumerHandler<'_> {
             Task::ConsumerInfo(_, awaited, ..) => *awaited == key,
             _ => false,
         });
+        let is_awaited = is_awaited || context.store.consumer(key).is_some_and(|it| it.dead_letter_count() > 0);
         let now = context.now.tick();
         let since =
             if is_awaited || !self.streams.is_served(key) { now } else { self.streams[key.stream].served_since };
@@ -897,7 +916,9 @@ impl ConsumerHandler<'_> {
             return self.agenda.tasks.push(Task::ConsumerList(requester, of, offset));
         }
         let entries = keys.iter().filter_map(|key| Some((*key, self.consumers.entries.get(key)?)));
-        let consumers = entries.filter_map(|(key, entry)| info_of(context, key, entry, &entry.config)).collect();
+        let shown =
+            Vec::from_iter(entries.map(|(key, it)| (key, it, self.consumers.queues.shown(context, key, &it.config))));
+        let consumers = shown.iter().filter_map(|(key, entry, config)| info_of(context, *key, entry, config)).collect();
         let pending = self.agenda.answers.consumers_pending(requester.account, &requester.stream);
         self.agenda.answers.answer(context, of, pending, &requester, &ConsumerList { page, consumers });
     }

@@ -15,7 +15,7 @@
 //! | 6 | floor | consumer and stream sequence number |
 //! | 7 | reserved | highest reserved consumer sequence number |
 //! | 8 | entries | runs: difference of the stream's number, length, difference of the consumer's number (signed) |
-//! | 9 | repeated | list of sequence number, number of deliveries; 0 if the first was taken back, which earlier versions read as 1 |
+//! | 9 | repeated | list of sequence number, number of deliveries; 0 if it is parked or the first was taken back, which earlier versions read as 1 |
 //! | 10 | exhausted | list of sequence numbers |
 //! | 11 | acknowledged | list of ranges: difference, length |
 //! | 12 | members | of a group: list of place (difference), key; those before are not there any more |
@@ -428,6 +428,7 @@ impl Consumer {
             Some(from.min(now.tick()) + config.wait_ns(entry.deliveries))
         });
         self.redelivery.repeated = repeated;
+        self.open_dead_letters();
         self.delay_giving_up(now.tick());
         self.start(now);
     }
@@ -488,6 +489,7 @@ impl Consumer {
         if let Some(requests) = &mut self.requests {
             requests.shrink();
         }
+        self.keys.iter_mut().for_each(|keys| keys.shrink());
         self.changes.shrink();
         self.redelivery.queue.shrink_to_fit();
         self.events.shrink_to_fit();

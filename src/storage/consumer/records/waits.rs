@@ -2,10 +2,14 @@
 //!
 //! They are recorded among the delays of NAKs, with a duration of -*n* for the messages among *n* sequence numbers whose waits
 //! have begun together. Earlier versions read that as "no delay", which is true, so it needs no other format.
+//!
+//! A dead letter has a delay that has begun at the earliest time there is, with a duration of 1 for `max_deliver` and 2 for a
+//! termination. For earlier versions that is over, so they deliver it again or give it up.
 
 use smallvec::SmallVec;
 
 use crate::base::clock::{Clock, Tick, Time};
+use crate::config::queues::Cause;
 use crate::storage::consumer::config::{AckPolicy, RestartDeadline};
 use crate::storage::consumer::ledger::{NEVER, PendingAck};
 use crate::storage::consumer::redelivery::Delay;
@@ -13,6 +17,13 @@ use crate::storage::consumer::state::Consumer;
 
 /// The beginning of a wait that is over.
 const LONG_AGO: Time = Time::MIN;
+
+fn duration_of(cause: Cause) -> i64 {
+    match cause {
+        Cause::MaxDeliver => 1,
+        Cause::Term => 2,
+    }
+}
 
 /// How a consumer comes from its ledger to the times in its records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,8 +54,11 @@ impl Consumer {
 
     /// What is to be recorded of one message.
     pub(super) fn wait_of(&self, entry: &PendingAck) -> Option<Delay> {
+        if let Some(cause) = self.dead_letters.causes.get(&entry.seq) {
+            return Some(Delay { since: LONG_AGO, duration_ns: duration_of(*cause) });
+        }
         let beginning = || match self.dating {
-            _ if !self.records_waits() => None,
+            _ if !self.records_waits() || entry.is_parked() => None,
             Dating::Omitted => None,
             Dating::Unopened => recorded_beginning(entry),
             Dating::Offset(_) if entry.is_queued() => Some(LONG_AGO),
@@ -81,12 +95,14 @@ impl Consumer {
     }
 
     pub(super) fn replay_wait(&mut self, seq: u64, wait: Delay) {
-        if wait.duration_ns > 0 && self.ledger.find(seq).is_some() {
-            self.redelivery.delays.insert(seq, wait);
-            return;
-        }
         self.redelivery.delays.remove(&seq);
-        if wait.duration_ns < 0 {
+        self.dead_letters.causes.remove(&seq);
+        if wait.duration_ns > 0 && self.ledger.find(seq).is_some() {
+            match Cause::ALL.into_iter().find(|it| (wait.since, wait.duration_ns) == (LONG_AGO, duration_of(*it))) {
+                Some(cause) => _ = self.dead_letters.causes.insert(seq, cause),
+                None => _ = self.redelivery.delays.insert(seq, wait),
+            }
+        } else if wait.duration_ns < 0 {
             self.ledger.wait_range(seq, seq.saturating_add(wait.duration_ns.unsigned_abs() - 1), Tick::new(wait.since));
         } else {
             self.ledger.wait_range(seq, seq, NEVER);

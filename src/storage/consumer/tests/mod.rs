@@ -5,6 +5,7 @@ mod credit;
 mod limits;
 mod members;
 mod model;
+mod queues;
 mod random;
 mod records;
 mod requests;

@@ -7,7 +7,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::storage::consumer::{
     Config, Consumer, Delivery, Event, FoundMessage, MemberId, Origin, PullRequest, Reply, Step, Target, Want,
 };
-use crate::storage::log::Time;
+use crate::storage::log::{Message, Time};
 
 pub(super) const MS: Time = 1_000_000;
 pub(super) const SECOND: Time = 1_000 * MS;
@@ -27,6 +27,8 @@ pub(super) struct Stored {
     pub(super) time: Time,
     pub(super) bytes: u32,
     pub(super) matches: bool,
+    /// Its subject.
+    pub(super) key: u8,
 }
 
 /// A message that was sent.
@@ -62,7 +64,7 @@ impl Rig {
         let mut rig = Self { consumer, now, messages: BTreeMap::new(), last: 0, written: Vec::new() };
         for seq in 1..=stored {
             let time = label(now) - (stored - seq) as Time * SECOND;
-            rig.messages.insert(seq, Stored { time, bytes: 100, matches: true });
+            rig.messages.insert(seq, Stored { time, bytes: 100, matches: true, key: 0 });
         }
         rig.last = stored;
         rig.consumer.set_num_pending(count);
@@ -77,9 +79,17 @@ impl Rig {
 
     pub(super) fn store_one(&mut self, bytes: u32, matches: bool) {
         self.last += 1;
-        self.messages.insert(self.last, Stored { time: label(self.now), bytes, matches });
+        self.messages.insert(self.last, Stored { time: label(self.now), bytes, matches, key: 0 });
         if matches {
             self.consumer.stored(1);
+        }
+    }
+
+    /// One message for each byte, with that as its subject.
+    pub(super) fn store_keys(&mut self, keys: &[u8]) {
+        for &key in keys {
+            self.store(1);
+            self.messages.entry(self.last).and_modify(|stored| stored.key = key);
         }
     }
 
@@ -119,6 +129,12 @@ impl Rig {
                 Want::New { from, to } => {
                     let found = self.messages.range(from..).find(|(_, stored)| stored.matches);
                     (to, found.map(|(seq, _)| *seq))
+                }
+                Want::Key { seq: from } | Want::NextKey { from } => {
+                    let (&seq, stored) = self.messages.range(from..).find(|(_, stored)| stored.matches).unwrap();
+                    let (time, subject) = (stored.time, &[stored.key]);
+                    self.consumer.learn_key(&Message { seq, time, subject, ..Message::default() });
+                    continue;
                 }
                 Want::Nothing => return None,
             };

@@ -4,7 +4,7 @@
 //! own entry, so the job takes one commit and not two in a row. Nothing is seen sooner: the outlet holds the delivery as it holds
 //! any other.
 //!
-//! This is a short cut for a leader with few messages under way, and for consumers that have had all before those. Whatever it
+//! This is a short cut for a leader with few messages under way, and for consumers without keys that have had all before those. Whatever it
 //! leaves is delivered after the commit. Under load that costs no further entries. It needs the lease like any delivery: the entry
 //! of a leader that has lost its majority may be committed by the next one, and the attempt would count without having left.
 
@@ -48,7 +48,9 @@ impl Store {
 
     /// Whether the deliveries of a consumer are held, somebody would take one, and no committed message is left for it.
     fn is_caught_up_worker(&mut self, key: ConsumerKey) -> bool {
-        let waits = |it: &&Consumer| it.next_to_commit().is_some() && !it.is_idle() && it.info().num_pending == 0;
+        let waits = |it: &&Consumer| {
+            it.next_to_commit().is_some() && !it.is_idle() && it.info().num_pending == 0 && !it.is_ordered()
+        };
         let Some(from) = self.streams.consumer(key).filter(waits).map(Consumer::next_seq) else { return false };
         work::count(CONSUMER_WORK);
         // The count alone may be out of date, and the cursor is about to pass all that is committed.

@@ -110,18 +110,20 @@ impl Store {
             let Some(entry) = self.streams.consumer_mut(key) else { return };
             let (seq, to, is_new) = match entry.next(now.tick()) {
                 Want::Nothing => break self.streams.keep_selected(key, None),
-                Want::Again { seq, to } | Want::This { seq, to } => (seq, to, false),
-                Want::New { from, to } => (from, to, true),
+                Want::Again { seq, to } | Want::This { seq, to } => (seq, Some(to), false),
+                Want::New { from, to } => (from, Some(to), true),
+                Want::Key { seq } => (seq, None, false),
+                Want::NextKey { from } => (from, None, true),
             };
-            if is_short && is_new && entry.info().num_ack_pending >= SHORT_ACK_PENDING {
+            if is_short && is_new && entry.info().num_ack_pending + entry.info().num_parked >= SHORT_ACK_PENDING {
                 self.awaiting_memory.get_or_insert_default().insert(key);
                 break self.streams.keep_selected(key, None);
             }
-            match outlet.takes(key, to) {
+            match to.map_or(Takes::Now, |to| outlet.takes(key, to)) {
                 Takes::Now => {}
                 Takes::Later => break self.streams.keep_selected(key, None),
                 Takes::Never => {
-                    let Target::Request(request) = to else { break };
+                    let Some(Target::Request(request)) = to else { break };
                     entry.cancel(request);
                     continue;
                 }
@@ -165,8 +167,11 @@ impl Store {
                     let Some(slot) = self.streams.slot_mut(key.stream) else { return };
                     let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
                     let (message, _) = run.find(seq).expect("it was found there");
-                    RunCursor::new(now.tick(), &slot.stream, entry, &run, to, &mut budget)
-                        .deliver(key, message, outlet);
+                    let cursor = RunCursor::new(&slot.stream, entry, &run, &mut budget);
+                    match to {
+                        Some(to) => cursor.deliver(now.tick(), key, to, message, outlet),
+                        None => cursor.tell_keys(message, is_new),
+                    }
                     self.streams.keep_current(key, run);
                 }
             }

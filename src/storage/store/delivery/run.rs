@@ -9,55 +9,90 @@ use crate::storage::store::reads::cache::DecodedRun;
 use crate::storage::store::{ConsumerKey, ConsumerSlot};
 use crate::storage::stream::Stream;
 
-/// The place of a consumer in a run. As an iterator, the deliveries that one recipient gets on credit.
+/// The place of a consumer in a run.
 pub(super) struct RunCursor<'a> {
-    now: Tick,
     stream: &'a Stream,
     entry: &'a mut ConsumerSlot,
     run: &'a DecodedRun,
     /// The next message to look at, and the lowest number that has not been looked at.
     index: usize,
     from: u64,
-    to: Target,
-    credit: u64,
     /// What is left of the consumer's slice.
     budget: &'a mut u32,
     meter: WorkMeter,
 }
 
+/// The deliveries that one recipient gets on credit.
+struct OnCredit<'a, 'c> {
+    cursor: &'c mut RunCursor<'a>,
+    now: Tick,
+    to: Target,
+    credit: u64,
+}
+
 impl<'a> RunCursor<'a> {
     pub(super) fn new(
-        now: Tick,
         stream: &'a Stream,
         entry: &'a mut ConsumerSlot,
         run: &'a DecodedRun,
-        to: Target,
         budget: &'a mut u32,
     ) -> Self {
-        Self { now, stream, entry, run, index: 0, from: 0, to, credit: 0, budget, meter: WorkMeter::start() }
+        Self { stream, entry, run, index: 0, from: 0, budget, meter: WorkMeter::start() }
     }
 
     /// Delivers the message that the consumer has just wanted, and then new ones.
-    pub(super) fn deliver(mut self, key: ConsumerKey, mut message: Message<'a>, outlet: &mut impl Outlet) {
+    pub(super) fn deliver(
+        mut self,
+        now: Tick,
+        key: ConsumerKey,
+        mut to: Target,
+        mut message: Message<'a>,
+        outlet: &mut impl Outlet,
+    ) {
         loop {
             let found = self.charge(&message);
             let consumer = &mut self.entry.consumer;
-            let Step::Send(delivery) = consumer.deliver(self.now, self.to, &found) else { return };
-            (self.from, self.credit) = (consumer.next_seq(), consumer.credit(self.now, self.to));
-            self.index = self.run.index_of(self.from);
-            outlet.deliver_run(key, self.to, (message, delivery), &mut self);
+            let Step::Send(delivery) = consumer.deliver(now, to, &found) else { return };
+            let credit = consumer.credit(now, to);
+            self.move_to_new();
+            outlet.deliver_run(key, to, (message, delivery), OnCredit { cursor: &mut self, now, to, credit });
             if *self.budget > 0
                 && !self.meter.is_step_done()
                 && self.index < self.run.count()
-                && let Want::New { to, .. } = self.entry.consumer.next(self.now)
-                && outlet.takes(key, to) == Takes::Now
+                && let Want::New { to: next_to, .. } = self.entry.consumer.next(now)
+                && outlet.takes(key, next_to) == Takes::Now
                 && let Some(next) = self.seek()
             {
-                (message, self.to) = (next, to);
+                (message, to) = (next, next_to);
             } else {
                 return;
             }
         }
+    }
+
+    /// Tells the key that the consumer has just wanted. If the message `is_new`, those of the next ones follow.
+    pub(super) fn tell_keys(mut self, message: Message<'a>, is_new: bool) {
+        self.tell_key(&message);
+        self.move_to_new();
+        while is_new
+            && *self.budget > 0
+            && self.entry.consumer.wants_more_keys()
+            && let Some(message) = self.seek()
+        {
+            self.tell_key(&message);
+            self.pass(&message);
+        }
+    }
+
+    fn tell_key(&mut self, message: &Message<'_>) {
+        *self.budget = self.budget.saturating_sub(1 + message.headers.len() as u32 / COST_BYTES);
+        self.entry.consumer.learn_key(message);
+    }
+
+    #[inline]
+    fn move_to_new(&mut self) {
+        self.from = self.entry.consumer.next_seq();
+        self.index = self.run.index_of(self.from);
     }
 
     /// Moves on to the next new message that the consumer wants, if the run has it.
@@ -97,16 +132,17 @@ impl<'a> RunCursor<'a> {
     }
 }
 
-impl<'a> Iterator for RunCursor<'a> {
+impl<'a> Iterator for OnCredit<'a, '_> {
     type Item = (Message<'a>, Delivery);
 
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
-        self.credit = self.credit.checked_sub(1).filter(|_| *self.budget > 0)?;
-        let message = self.seek()?;
-        let found = self.charge(&message);
-        let delivery = self.entry.consumer.deliver_on_credit(self.now, self.to, &found)?;
-        self.pass(&message);
+        let cursor = &mut *self.cursor;
+        self.credit = self.credit.checked_sub(1).filter(|_| *cursor.budget > 0)?;
+        let message = cursor.seek()?;
+        let found = cursor.charge(&message);
+        let delivery = cursor.entry.consumer.deliver_on_credit(self.now, self.to, &found)?;
+        cursor.pass(&message);
         Some((message, delivery))
     }
 }

@@ -125,7 +125,7 @@ mod tests {
         for _ in 0..2 {
             log.iter()
                 .for_each(|(kind, content)| apply(&mut state, &config, Entry::Operation(*kind, content)).unwrap());
-            let ConsumerState { delivered, ack_floor, pending, redelivered } = state.clone().unwrap();
+            let ConsumerState { delivered, ack_floor, pending, redelivered, .. } = state.clone().unwrap();
             assert_eq!((delivered.consumer_seq, delivered.stream_seq, ack_floor.stream_seq), (5, 7, 5));
             assert_eq!((Vec::from_iter(pending.into_keys()), Vec::from_iter(redelivered)), (vec![6], vec![(6, 1)]));
         }

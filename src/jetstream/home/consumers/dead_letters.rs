@@ -1,0 +1,450 @@
+//! Copies dead letters to their targets, and acknowledges each when its copy is committed there.
+//!
+//! A consumer's *mover* works in rounds. It chooses some dead letters, waits until the records that say so are committed, reads and
+//! sends them, and waits for the answers. After a round with a failure it pauses, and goes on behind the last one, so that no
+//! letter holds up the others. Nothing of a mover is recorded: a new leader sends again what is left, and the target knows a copy
+//! by its id. What a worker has said with its termination is a [note](Notes) until then.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use foldhash::fast::RandomState;
+use indexmap::IndexSet;
+use serde::Deserialize;
+
+use super::{ConsumerEntry, Consumers};
+use crate::auth::AccountNo;
+use crate::base::clock::Tick;
+use crate::config::queues::Cause;
+use crate::jetstream::api::time::WireTime;
+use crate::jetstream::home::notes::Notes;
+use crate::jetstream::home::table::Streams;
+use crate::jetstream::home::{Context, Timer, Timers};
+use crate::shard::service::{Interest, Letter, ServiceMessage, Subscription};
+use crate::storage::consumer::DeadLetter;
+use crate::storage::log::{Message, Pending};
+use crate::storage::store::{ConsumerKey, Got, ReadError, Store};
+use crate::wire::dead_letters as wire;
+
+const NOTES: &[u8] = b"term:details";
+/// Of one round, which has at least one letter whatever its size.
+const ROUND_LETTERS_MAX: usize = 256;
+const ROUND_BYTES_MAX: usize = 1 << 20;
+/// What the movers of a home send in one turn, and how many of them are woken in it.
+const TURN_BYTES_MAX: usize = 1 << 20;
+const TURN_MOVERS_MAX: usize = 64;
+const TIMEOUT_NS: i64 = 2_000_000_000;
+const PAUSE_NS_MIN: i64 = 50_000_000;
+const PAUSE_NS_MAX: i64 = 2_000_000_000;
+/// The log hears of a failure once it has lasted so long, which an election does not, and then so often.
+const WARNING_DELAY_NS: i64 = 5_000_000_000;
+const WARNING_INTERVAL_NS: i64 = 60_000_000_000;
+/// Ends circles of streams that give each other their dead letters.
+const HOPS_MAX: u32 = 8;
+
+/// Those of one home.
+#[derive(Debug)]
+pub(in crate::jetstream::home) struct Movers {
+    /// Of the consumers that have had a dead letter.
+    all: HashMap<ConsumerKey, Mover, RandomState>,
+    by_token: HashMap<u64, ConsumerKey, RandomState>,
+    woken: IndexSet<ConsumerKey, RandomState>,
+    /// Those that wait for a commit or a read.
+    waiting: BTreeSet<ConsumerKey>,
+    pub(in crate::jetstream::home) notes: Notes,
+}
+
+#[derive(Debug)]
+struct Mover {
+    /// For the answers.
+    subscription: Subscription,
+    token: u64,
+    /// The next round begins here.
+    from: u64,
+    /// Of this round: what is yet to be sent, the commit that this waits for, and what is not answered.
+    unsent: VecDeque<DeadLetter>,
+    pending: Pending,
+    unanswered: BTreeSet<u64>,
+    round_bytes: usize,
+    has_round_failed: bool,
+    /// When answers are overdue, or a pause is over.
+    due: Option<Tick>,
+    failure: Option<Failure>,
+    stored: u64,
+}
+
+/// From a failure until a round succeeds, and the letter that it was about has gone.
+#[derive(Debug)]
+struct Failure {
+    error: String,
+    seq: Option<u64>,
+    pause_ns: i64,
+    next_warning: Tick,
+}
+
+/// What a mover needs for a step.
+struct Work<'a, 'b> {
+    context: &'a mut Context<'b>,
+    timers: &'a mut Timers,
+    notes: &'a mut Notes,
+    mover: &'a mut Mover,
+    key: ConsumerKey,
+    entry: &'a ConsumerEntry,
+    account: &'a str,
+    target: &'a str,
+}
+
+/// The answer to a publish.
+#[derive(Deserialize)]
+struct Answer {
+    stream: String,
+    error: Option<AnswerError>,
+}
+
+#[derive(Deserialize)]
+struct AnswerError {
+    description: String,
+}
+
+impl Default for Movers {
+    fn default() -> Self {
+        let (all, by_token, woken, waiting) = Default::default();
+        Self { all, by_token, woken, waiting, notes: Notes::unwritten(NOTES) }
+    }
+}
+
+impl Movers {
+    pub(super) fn open(store: &Store) -> Self {
+        Self { notes: Notes::open(store, NOTES), ..Self::default() }
+    }
+
+    pub(in crate::jetstream::home) fn wake(&mut self, key: ConsumerKey) {
+        self.woken.insert(key);
+    }
+
+    /// Whether a turn is due, given that a read `has_found` something or not.
+    pub(in crate::jetstream::home) fn goes_on(&self, store: &Store, has_found: bool) -> bool {
+        let goes_on = |key: &ConsumerKey| match self.all[key].pending {
+            Pending::NONE => has_found,
+            pending => store.is_committed(key.stream, pending),
+        };
+        !self.woken.is_empty() || self.waiting.iter().any(goes_on)
+    }
+
+    /// How many dead letters of a consumer were stored since it was opened here.
+    pub(super) fn stored(&self, key: ConsumerKey) -> u64 {
+        self.all.get(&key).map_or(0, |mover| mover.stored)
+    }
+
+    pub(super) fn error(&self, key: ConsumerKey) -> Option<&str> {
+        Some(&self.all.get(&key)?.failure.as_ref()?.error)
+    }
+
+    /// Keeps what a worker has `said` when it made a dead letter, if there is room.
+    pub(super) fn note_detail(&mut self, context: &mut Context<'_>, key: ConsumerKey, seq: u64, said: &[u8]) {
+        let detail = wire::detail(said);
+        if !detail.is_empty() && context.store.has_room_for_consumer(key.stream, detail.len(), 0) {
+            self.notes.write(context, key.stream, &note_name(key, seq), Some(detail.as_bytes()));
+        }
+    }
+
+    /// A consumer is deleted.
+    pub(super) fn delete_details(&self, context: &mut Context<'_>, key: ConsumerKey) {
+        let start = key.number.to_be_bytes();
+        if self.notes.under(&context.store, key.stream, &start).next().is_some() {
+            self.notes.delete_under(context, key.stream, &start);
+        }
+    }
+
+    /// A consumer is served here no longer, or has another target.
+    pub(super) fn close(&mut self, context: &mut Context<'_>, timers: &mut Timers, key: ConsumerKey) {
+        let Some(mut mover) = self.all.remove(&key) else { return };
+        let Subscription { account, tag, pattern, .. } = &mover.subscription;
+        context.out.unsubscribe(*account, *tag, pattern);
+        mover.set_timer(timers, key, None);
+        self.by_token.remove(&mover.token);
+        self.waiting.remove(&key);
+    }
+
+    fn add(&mut self, context: &mut Context<'_>, streams: &Streams, key: ConsumerKey, account: AccountNo) {
+        let token = context.random.u64(..);
+        let subscription =
+            streams.dead_letter_subscription(context, key.stream, account, wire::answer_subject(token, '*'));
+        context.out.subscribe(&subscription);
+        self.by_token.insert(token, key);
+        let (unsent, unanswered) = Default::default();
+        let mover = Mover {
+            subscription,
+            token,
+            from: 0,
+            unsent,
+            pending: Pending::NONE,
+            unanswered,
+            round_bytes: 0,
+            has_round_failed: false,
+            due: None,
+            failure: None,
+            stored: 0,
+        };
+        self.all.insert(key, mover);
+    }
+}
+
+impl Consumers {
+    /// The movers' part of a turn.
+    pub(in crate::jetstream::home) fn move_dead_letters(
+        &mut self,
+        context: &mut Context<'_>,
+        streams: &Streams,
+        timers: &mut Timers,
+        interest: &mut dyn Interest,
+    ) {
+        let movers = &mut self.queues.movers;
+        let may_go_on = |key: &ConsumerKey| context.is_committed(key.stream, movers.all[key].pending);
+        let resumed = Vec::from_iter(movers.waiting.iter().copied().filter(may_go_on));
+        resumed.iter().for_each(|key| _ = movers.waiting.remove(key));
+        let bytes_max = context.out.bytes() + TURN_BYTES_MAX;
+        let woken = movers.woken.drain(..movers.woken.len().min(TURN_MOVERS_MAX));
+        let mut keys = Vec::from_iter(woken.chain(resumed)).into_iter();
+        while let Some(key) = keys.next() {
+            let (Some(entry), Some(stream)) = (self.entries.get(&key), streams.get(key.stream)) else { continue };
+            let has_any = context.store.consumer(key).is_some_and(|consumer| consumer.dead_letter_count() > 0);
+            if has_any && self.queues.settings.contains_key(&key) && !self.queues.movers.all.contains_key(&key) {
+                self.queues.movers.add(context, streams, key, entry.account);
+            }
+            let is_served = stream.account.is_some() && !stream.intake.has_yielded;
+            let Some(mut work) = self.work(context, streams, timers, key) else { continue };
+            if !is_served {
+                work.mover.set_timer(work.timers, key, Some(work.context.now.tick() + PAUSE_NS_MIN));
+            } else if work.step(interest) {
+                self.queues.movers.waiting.insert(key);
+            }
+            if context.out.bytes() > bytes_max {
+                self.queues.movers.woken.extend(keys.by_ref());
+            }
+        }
+    }
+
+    /// A target has answered.
+    pub(in crate::jetstream::home) fn dead_letter_answered(
+        &mut self,
+        context: &mut Context<'_>,
+        streams: &Streams,
+        timers: &mut Timers,
+        (token, seq): (u64, u64),
+        mail: &ServiceMessage<'_>,
+    ) {
+        let Some(&key) = self.queues.movers.by_token.get(&token) else { return };
+        // A leader that is handing over records nothing more.
+        let is_served = streams.get(key.stream).is_some_and(|stream| !stream.intake.has_yielded);
+        let Some(mut work) = self.work(context, streams, timers, key).filter(|_| is_served) else { return };
+        match serde_json::from_slice::<Answer>(mail.payload).ok().filter(|answer| answer.stream == work.target) {
+            None => return,
+            Some(Answer { error: Some(error), .. }) => {
+                work.fail(Some(seq), &format!("refuses message {seq}: {}", error.description))
+            }
+            Some(Answer { error: None, .. }) => work.stored(seq),
+        }
+        if work.mover.unanswered.remove(&seq) && work.mover.unanswered.is_empty() && work.mover.unsent.is_empty() {
+            work.end_round();
+            self.queues.movers.wake(key);
+        }
+    }
+
+    fn work<'a, 'b>(
+        &'a mut self,
+        context: &'a mut Context<'b>,
+        streams: &'a Streams,
+        timers: &'a mut Timers,
+        key: ConsumerKey,
+    ) -> Option<Work<'a, 'b>> {
+        let Movers { all, notes, .. } = &mut self.queues.movers;
+        let (mover, entry) = (all.get_mut(&key)?, self.entries.get(&key)?);
+        let (account, target) =
+            (&streams.get(key.stream)?.account_name, self.queues.settings.get(&key)?.dead_letter.as_ref()?);
+        Some(Work { context, timers, notes, mover, key, entry, account, target })
+    }
+}
+
+impl Mover {
+    fn set_timer(&mut self, timers: &mut Timers, key: ConsumerKey, due: Option<Tick>) {
+        if let Some(former) = std::mem::replace(&mut self.due, due) {
+            timers.remove(&(former, Timer::DeadLetters(key)));
+        }
+        timers.extend(due.map(|due| (due, Timer::DeadLetters(key))));
+    }
+}
+
+impl Work<'_, '_> {
+    /// Goes on as far as it can. Returns whether it waits for a commit or a read.
+    fn step(&mut self, interest: &mut dyn Interest) -> bool {
+        let now = self.context.now.tick();
+        if self.mover.unsent.is_empty() {
+            if self.mover.due.is_some_and(|due| now < due) {
+                return false;
+            }
+            if self.mover.unanswered.is_empty() {
+                self.mover.set_timer(self.timers, self.key, None);
+                self.begin_round(interest);
+            } else {
+                self.mover.unanswered.clear();
+                self.fail(None, "does not answer");
+            }
+        }
+        if !self.mover.unsent.is_empty() && !self.context.is_committed(self.key.stream, self.mover.pending) {
+            return true;
+        }
+        self.mover.pending = Pending::NONE;
+        let has_letters = !self.mover.unsent.is_empty();
+        while let Some(&letter) = self.mover.unsent.front().filter(|_| self.mover.round_bytes < ROUND_BYTES_MAX) {
+            if !self.send(letter) {
+                return true;
+            }
+            self.mover.unsent.pop_front();
+            self.mover.from = letter.seq + 1;
+        }
+        self.mover.unsent.clear();
+        if !self.mover.unanswered.is_empty() {
+            self.mover.set_timer(self.timers, self.key, Some(now + TIMEOUT_NS));
+        } else if has_letters || self.mover.has_round_failed {
+            self.end_round();
+        }
+        false
+    }
+
+    fn begin_round(&mut self, interest: &mut dyn Interest) {
+        self.drop_stale_details();
+        let (key, from) = (self.key, self.mover.from);
+        let letters = self.context.store.with_consumer(key, |consumer| {
+            let ahead = consumer.dead_letters_from(from, ROUND_LETTERS_MAX);
+            if ahead.is_empty() { consumer.dead_letters_from(0, ROUND_LETTERS_MAX) } else { ahead }
+        });
+        let Some(letters) = letters.filter(|letters| !letters.is_empty()) else {
+            (self.mover.failure, self.mover.unsent) = (None, VecDeque::new());
+            return;
+        };
+        if !interest.is_named(self.mover.subscription.account, &wire::target_subject(self.account, self.target), b"") {
+            return self.fail(None, "does not exist, has no leader, or does not take dead letters");
+        }
+        match self.context.store.sync_consumer(self.context.now, key) {
+            Some(pending) => {
+                (self.mover.unsent, self.mover.pending, self.mover.round_bytes) = (letters.into(), pending, 0)
+            }
+            None => self.fail(None, "gets nothing while the consumer's disk is full"),
+        }
+    }
+
+    /// Sets the timer for the next round.
+    fn end_round(&mut self) {
+        let has_failed = std::mem::take(&mut self.mover.has_round_failed);
+        let is_left = |seq| self.context.store.consumer(self.key).is_some_and(|consumer| consumer.is_dead_letter(seq));
+        self.mover.failure.take_if(|failure| !has_failed && !failure.seq.is_some_and(is_left));
+        let failure = self.mover.failure.as_mut().filter(|_| has_failed);
+        let pause_ns = failure.map_or(0, |it| {
+            it.pause_ns = (2 * it.pause_ns).clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
+            it.pause_ns
+        });
+        self.mover.set_timer(self.timers, self.key, Some(self.context.now.tick() + pause_ns));
+    }
+
+    /// Returns `false` if the message has to be read first.
+    fn send(&mut self, letter: DeadLetter) -> bool {
+        let (key, seq) = (self.key, letter.seq);
+        if !self.context.store.consumer(key).is_some_and(|consumer| consumer.is_dead_letter(seq)) {
+            return true;
+        }
+        let detail = self.notes.get(&self.context.store, key.stream, &note_name(key, seq));
+        let detail = detail.filter(|_| letter.cause == Cause::Term).unwrap_or_default().to_vec();
+        let mut copy = None;
+        let got = self.context.store.get(key.stream, seq, |message| {
+            let headers = headers_of(self.entry, letter, message, &detail);
+            copy = headers.map(|headers| (headers.len(), [&headers, message.payload].concat()));
+        });
+        match (got.unwrap_or(Got::Nothing), copy) {
+            (Got::Later, _) => return false,
+            (Got::Message, Some((header_bytes, bytes))) => {
+                let (to, reply) =
+                    (wire::target_subject(self.account, self.target), wire::answer_subject(self.mover.token, seq));
+                let request = Letter::request(self.mover.subscription.account, &to);
+                let letter =
+                    Letter { reply: &reply, header_bytes, payload_bytes: bytes.len() - header_bytes, ..request };
+                self.context.out.post(&letter, |out| out.extend_from_slice(&bytes));
+                self.mover.unanswered.insert(seq);
+                self.mover.round_bytes += bytes.len();
+            }
+            (Got::Message, None) => self.abandon(seq, &format!("it has been a dead letter {HOPS_MAX} times")),
+            (Got::Unreadable(error @ ReadError::Damaged(_)), _) => self.abandon(seq, &error.to_string()),
+            (Got::Unreadable(error), _) => self.fail(Some(seq), &format!("does not get message {seq}: {error}")),
+            (Got::Nothing, _) => _ = self.context.store.with_consumer(key, |consumer| consumer.removed(seq, seq)),
+        }
+        true
+    }
+
+    fn stored(&mut self, seq: u64) {
+        if self.context.store.with_consumer(self.key, |consumer| consumer.dead_letter_stored(seq)) == Some(true) {
+            self.mover.stored += 1;
+        }
+        let name = note_name(self.key, seq);
+        if self.notes.get(&self.context.store, self.key.stream, &name).is_some() {
+            self.notes.write(self.context, self.key.stream, &name, None);
+        }
+    }
+
+    /// Those of messages that limits have removed, which are the oldest, or that were acknowledged after all.
+    fn drop_stale_details(&mut self) {
+        let (key, start) = (self.key, self.key.number.to_be_bytes());
+        let Some(consumer) = self.context.store.consumer(key) else { return };
+        let names = self.notes.under(&self.context.store, key.stream, &start).map(|(name, _)| name);
+        let seqs = names.filter_map(|name| name.try_into().ok()).map(u64::from_be_bytes);
+        let stale = Vec::from_iter(seqs.take_while(|seq| !consumer.is_dead_letter(*seq)));
+        stale.into_iter().for_each(|seq| self.notes.write(self.context, key.stream, &note_name(key, seq), None));
+    }
+
+    fn abandon(&mut self, seq: u64, why: &str) {
+        let (account, ConsumerEntry { stream, name, .. }) = (self.account, self.entry);
+        tracing::warn!(
+            "JetStream consumer '{account} > {stream} > {name}' leaves dead letter {seq} in its stream: {why}"
+        );
+        self.context.store.with_consumer(self.key, |consumer| consumer.abandon_dead_letter(seq));
+    }
+
+    /// `what` is said of the target.
+    fn fail(&mut self, seq: Option<u64>, what: &str) {
+        let (now, error) = (self.context.now.tick(), format!("stream {} {what}", self.target));
+        let new = || Failure { error: String::new(), seq, pause_ns: 0, next_warning: now + WARNING_DELAY_NS };
+        let failure = self.mover.failure.get_or_insert_with(new);
+        if failure.next_warning <= now {
+            failure.next_warning = now + WARNING_INTERVAL_NS;
+            let (account, ConsumerEntry { stream, name, .. }) = (self.account, self.entry);
+            tracing::warn!(
+                "JetStream consumer '{account} > {stream} > {name}' keeps its dead letters: {}",
+                error.escape_debug()
+            );
+        }
+        (failure.error, failure.seq, self.mover.has_round_failed) = (error, seq, true);
+    }
+}
+
+fn note_name(key: ConsumerKey, seq: u64) -> Vec<u8> {
+    [&key.number.to_be_bytes()[..], &seq.to_be_bytes()].concat()
+}
+
+/// `None` if the message has made too many hops.
+fn headers_of(entry: &ConsumerEntry, letter: DeadLetter, message: &Message<'_>, detail: &[u8]) -> Option<Vec<u8>> {
+    let hops = Some(wire::hops(message.headers)).filter(|hops| *hops < HOPS_MAX)? + 1;
+    let (ConsumerEntry { stream, name, .. }, Message { seq, time, .. }) = (entry, *message);
+    let [seq_text, deliveries, hops] = [seq, letter.deliveries.into(), hops.into()].map(|number| number.to_string());
+    let time_text = WireTime(Some(time)).text();
+    let facts = [
+        ("Stream", stream.as_bytes()),
+        ("Consumer", name.as_bytes()),
+        ("Subject", message.subject),
+        ("Sequence", seq_text.as_bytes()),
+        ("Time", time_text.as_bytes()),
+        ("Deliveries", deliveries.as_bytes()),
+        ("Reason", letter.cause.name().as_bytes()),
+        ("Detail", detail),
+        ("Hops", hops.as_bytes()),
+    ];
+    // The time tells it from a message of an earlier stream with that name.
+    Some(wire::headers(&format!("{stream}.{name}.{seq}.{time}"), &facts, message.headers))
+}
