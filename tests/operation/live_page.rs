@@ -115,13 +115,21 @@ fn any_server_shows_the_streams_of_the_others_and_why_consumers_stand_still() {
         ("c2", "nobody pulls", json!({})),
         ("c3", "nobody subscribed", json!({"deliver_subject": "push"})),
         ("c4", "paused", json!({"pause_until": "2200-01-01T00:00:00Z"})),
+        ("c5", "a key is stuck", json!({"metadata": {"leat.order_by": "subject"}})),
+        (
+            "c6",
+            "dead letters wait",
+            json!({"max_deliver": 1, "backoff": [1], "metadata": {"leat.dead_letter": "GONE"}}),
+        ),
     ] {
         (config["durable_name"], config["ack_policy"], config["ack_wait"]) =
             (json!(name), json!("explicit"), json!(600e9 as u64));
         caller.expect(&format!("CONSUMER.CREATE.FAR.{name}"), &json!({"stream_name": "FAR", "config": config}));
         expected[name] = json!(state);
     }
-    caller.send("$JS.API.CONSUMER.MSG.NEXT.FAR.c1", &[], "1");
+    for name in ["c1", "c5", "c6"] {
+        caller.send(&format!("$JS.API.CONSUMER.MSG.NEXT.FAR.{name}"), &[], "1");
+    }
     browse("elsewhere", &format!("{}/live", cluster[0].monitor_url()), &expected, |_| cluster.kill(2));
 }
 

@@ -12,7 +12,7 @@ mod json_log;
 mod live_page;
 mod load_generator;
 mod load_report;
-mod metrics;
+pub(crate) mod metrics;
 mod monitoring;
 mod package;
 mod prometheus;

@@ -112,6 +112,25 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Consumer {{ $labels.consumer }} of {{ $labels.stream }} is {{ $value }} messages behind, and losing ground"
+      - alert: LeatKeyStuck
+        expr: >
+          max without (instance) (leat_consumer_parked_messages) > 0
+          and max without (instance) (delta(leat_consumer_ack_floor_sequence[5m])) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} messages of consumer {{ $labels.consumer }} of {{ $labels.stream }} wait for a key that its info names"
+      - alert: LeatDeadLettersWait
+        expr: max without (instance) (leat_consumer_dead_letter_target_failing) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Consumer {{ $labels.consumer }} of {{ $labels.stream }} cannot store its dead letters; its info says why"
+      - alert: LeatDeadLetters
+        expr: sum without (instance) (increase(leat_consumer_dead_letters_total[10m])) > 0
+        labels: {severity: info}
+        annotations:
+          summary: "Jobs of consumer {{ $labels.consumer }} of {{ $labels.stream }} have failed; `leat redrive list` shows them"
       - alert: LeatCertificateExpires
         expr: leat_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -12,7 +12,7 @@ use crate::base::clock::Moment;
 use crate::base::version::VERSION;
 use crate::jetstream::api::answers::PeerInfo;
 use crate::jetstream::cluster::ClusterSnapshot;
-use crate::jetstream::report::ConsumerSummary;
+use crate::jetstream::report::{ConsumerSummary, QueueSummary};
 use crate::monitor::LogReport;
 use crate::monitor::http::Shared;
 use crate::monitor::pages::varz::{memory_by_purpose, total};
@@ -150,7 +150,7 @@ pub(super) fn lists(
         },
         consumers: Table {
             columns: "account stream name pending unacknowledged redelivered waiting delivered state \
-                deliver_subject filters more_filters ack_policy ack_wait_ms max_ack_pending max_deliver",
+                deliver_subject filters more_filters ack_policy ack_wait_ms max_ack_pending max_deliver queue",
             rows: all.consumers.iter().take(rows_max).map(consumer).collect(),
             total: all.consumer_count,
         },
@@ -159,7 +159,7 @@ pub(super) fn lists(
 }
 
 fn consumer(it @ ConsumerSummary { config, .. }: &ConsumerSummary) -> impl Serialize {
-    (
+    json!([
         &*it.account,
         &it.stream.name,
         &*it.name,
@@ -176,7 +176,19 @@ fn consumer(it @ ConsumerSummary { config, .. }: &ConsumerSummary) -> impl Seria
         config.ack_wait / 1_000_000,
         config.max_ack_pending,
         config.max_deliver,
-    )
+        it.queue.as_deref().map(queue),
+    ])
+}
+
+fn queue(it: &QueueSummary) -> serde_json::Value {
+    json!({
+        "order_by": it.settings.order_by.as_ref().map(ToString::to_string),
+        "parked": it.parked,
+        "blocked_key": it.blocked_key,
+        "dead_letter": it.settings.dead_letter,
+        "dead_letters_pending": it.dead_letters_pending,
+        "dead_letter_error": it.dead_letter_error,
+    })
 }
 
 /// Why a consumer stands still, if it does. A busy one meets its limits all the time.
@@ -184,10 +196,19 @@ fn consumer_state(it @ ConsumerSummary { config, .. }: &ConsumerSummary) -> &'st
     let is_recent = |ns: Option<i64>| ns.is_some_and(|ns| ns < STANDSTILL_NS);
     let is_full = u64::try_from(config.max_ack_pending).is_ok_and(|max| (1..=it.num_ack_pending).contains(&max));
     let is_push = !config.deliver_subject.is_empty();
+    let has_only_parked = |queue: &QueueSummary| {
+        queue.blocked_key.is_some()
+            && it.num_ack_pending > 0
+            && (queue.is_at_parked_limit || queue.parked == it.num_pending)
+    };
     if it.is_paused {
         "paused"
+    } else if it.queue.as_ref().is_some_and(|queue| queue.dead_letter_error.is_some()) {
+        "dead letters wait"
     } else if is_full && it.num_pending > 0 && !is_recent(it.since_ack_ns) {
         "max_ack_pending reached"
+    } else if it.queue.as_deref().is_some_and(has_only_parked) && !is_recent(it.since_ack_ns) {
+        "a key is stuck"
     } else if it.num_pending + it.num_ack_pending == 0 || is_recent(it.since_delivery_ns) || is_recent(it.since_ack_ns)
     {
         "ok"

@@ -10,7 +10,7 @@ use super::families::{Column, Families};
 use crate::auth::accounts::load::AccountLoad;
 use crate::base::version::VERSION;
 use crate::jetstream::api::answers::PeerInfo;
-use crate::jetstream::report::ConsumerSummary;
+use crate::jetstream::report::{ConsumerSummary, QueueSummary};
 use crate::monitor::LogReport;
 use crate::monitor::pages::varz::memory_by_purpose;
 use crate::monitor::sampler::{State, StreamRow, Vitals};
@@ -87,6 +87,16 @@ const CONSUMER_GAUGES: &[Column<ConsumerSummary>] = &[
     }),
 ];
 
+const QUEUE_GAUGES: &[Column<QueueSummary>] = &[
+    ("leat_consumer_parked_messages", "Pending messages that wait for their key.", |it| it.parked),
+    ("leat_consumer_pending_dead_letters", "Dead letters that their target has not stored yet.", |it| {
+        it.dead_letters_pending
+    }),
+    ("leat_consumer_dead_letter_target_failing", "1 if the target is full, missing or refuses.", |it| {
+        it.dead_letter_error.is_some().into()
+    }),
+];
+
 pub(super) fn encode(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
     server(scrape, out)?;
     cores(&scrape.vitals, out)?;
@@ -95,6 +105,19 @@ pub(super) fn encode(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
     logs(&scrape.vitals, out)?;
     jetstream(&scrape.vitals, out)?;
     streams(scrape, out)
+}
+
+/// Of the consumers with an order per key or a target for dead letters.
+fn queues(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
+    let series = |value: fn(&QueueSummary) -> u64| {
+        scrape.chosen_consumers().filter_map(move |it| {
+            let labels = [("account", &*it.account), ("stream", &*it.stream.name), ("consumer", &*it.name)];
+            Some((labels, value(it.queue.as_ref()?)))
+        })
+    };
+    QUEUE_GAUGES.iter().try_for_each(|(name, help, value)| out.gauges(name, help, series(*value)))?;
+    let stored = series(|it| it.dead_letters_stored);
+    out.counters("leat_consumer_dead_letters", "Dead letters that the target has stored.", stored)
 }
 
 fn server(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
@@ -221,6 +244,7 @@ fn streams(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
         let peers = led.flat_map(|row| row.peers.iter().map(move |peer| (row, peer)));
         out.gauges(name, help, peers.map(|(row, it)| ((stream_labels(row), [("peer", peer_name(it))]), value(it))))?;
     }
+    queues(scrape, out)?;
     for (name, help, value) in CONSUMER_GAUGES {
         let series = scrape
             .chosen_consumers()

@@ -104,7 +104,10 @@ impl Streams {
         all.durable_count = all.consumers.iter().filter(|consumer| consumer.config.is_durable()).count();
         all.pending = all.consumers.iter().map(|consumer| consumer.num_pending).sum();
         keep_highest(&mut all.streams, |row| (row.state, row.summary.bytes));
-        keep_highest(&mut all.consumers, |it| (it.config.is_durable(), it.num_pending + it.num_ack_pending));
+        keep_highest(&mut all.consumers, |it| {
+            let is_in_trouble = it.queue.as_ref().is_some_and(|queue| queue.dead_letter_error.is_some());
+            (it.config.is_durable(), is_in_trouble, it.num_pending + it.num_ack_pending)
+        });
         Some(all)
     }
 

@@ -27,6 +27,18 @@ function replicas(_, { server, peers, leader }) {
   return servers.map((server) => serverBadge(server, leader));
 }
 
+function order(queue) {
+  if (!queue?.order_by) return NOTHING;
+  const blocked = queue.blocked_key === null ? "" : `, key "${queue.blocked_key}" first`;
+  return `by ${queue.order_by}; ${exact(queue.parked)} parked${blocked}`;
+}
+
+function deadLetters(queue) {
+  if (!queue?.dead_letter) return NOTHING;
+  const error = queue.dead_letter_error ? `: ${queue.dead_letter_error}` : "";
+  return `to ${queue.dead_letter}; ${exact(queue.dead_letters_pending)} pending${error}`;
+}
+
 function connectionName(name, { kind }) {
   return kind === "Client" ? orNothing(name) : [badge("", kind === "Router" ? "route" : kind.toLowerCase()), ` ${name}`];
 }
@@ -85,6 +97,8 @@ const lists = {
       detail("ack_wait", "ack_wait_ms", (ms) => (ms > 0 ? micros(1000 * ms) : NOTHING)),
       detail("max_ack_pending", "max_ack_pending", limit),
       detail("max_deliver", "max_deliver", limit),
+      detail("Order", "queue", order),
+      detail("Dead letters", "queue", deadLetters),
     ],
     empty: "There are no consumers.",
     scope: "Consumers of the streams that have a leader; a click shows the settings",
