@@ -16,7 +16,7 @@ macro_rules! pages {
                      [leafnodes]: crate::cli::manual::leafnodes\n[logins]: crate::cli::manual::logins\n\
                      [migrate]: crate::cli::manual::migrate\n[mirrors]: crate::cli::manual::mirrors\n\
                      [monitoring]: crate::cli::manual::monitoring\n[moving]: crate::cli::manual::moving\n\
-                     [mqtt]: crate::cli::manual::mqtt\n\
+                     [mqtt]: crate::cli::manual::mqtt\n[queues]: crate::cli::manual::queues\n\
                      [operating]: crate::cli::manual::operating\n[recovery]: crate::cli::manual::recovery\n\
                      [replication]: crate::cli::manual::replication\n[rolling]: crate::cli::manual::rolling\n\
                      [scaling]: crate::cli::manual::scaling\n[securing]: crate::cli::manual::securing\n\
@@ -99,6 +99,8 @@ pages! {
         tenants
         /// streams and consumers in detail: consistency, limits, full disks, damage
         streams
+        /// work queues: order per key, dead letters, policies
+        queues
         /// mirrors and sources
         mirrors
         /// replication in detail: failures, leader changes, repair
