@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, CommandFactory as _, Parser, ValueHint};
 use clap_complete::Shell;
 
 use super::flags::{self, Effect, Flag};
-use super::{CliError, Command, check, help, manual, migrate, store};
+use super::{CliError, Command, check, help, manual, migrate, redrive, store};
 use crate::base::version::VERSION;
 
 /// The word that asks for it.
@@ -73,6 +73,7 @@ fn describe() -> clap::Command {
         .subcommand(check)
         .subcommand(store::Arguments::command().name(store::WORD))
         .subcommand(migrate::Arguments::command().name(migrate::WORD))
+        .subcommand(redrive::Arguments::command().name(redrive::WORD))
         .subcommand(clap::Command::new("manual").about("Prints a page of the manual for operators").arg(page))
         .subcommand(Product::command().name(WORD))
 }

@@ -96,6 +96,7 @@ pub(super) const USAGE: &str = "leat [options]
        leat check [options] (see leat check --help)
        leat store <command> (see leat store --help)
        leat migrate <step> (see leat migrate --help)
+       leat redrive <command> (see leat redrive --help)
        leat manual [page]
        leat generate <command> (see leat generate --help)";
 

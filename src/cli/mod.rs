@@ -1,7 +1,8 @@
 //! The executable: its command line, and the commands beside serving.
 //!
 //! [`launch`] goes from arguments to exit code. [`store_tool`] is `leat store`, [`migrate`] is `leat migrate`,
-//! [`check`] is `leat check`, [`generate`] is `leat generate`, and [`manual`] has the pages for operators.
+//! [`redrive`] is `leat redrive`, [`check`] is `leat check`, [`generate`] is `leat generate`, and [`manual`] has the pages
+//! for operators.
 //!
 //! [`parse()`] makes a [`Command`] of the arguments. It owns the table of flags, most of which come from the tables of
 //! keys of the configuration file, and by it reads arguments in Go's style and writes the help text. It never acts: it
@@ -18,6 +19,7 @@ pub mod launch;
 pub mod manual;
 pub(crate) mod migrate;
 mod parse;
+mod redrive;
 mod remote;
 pub(crate) mod signal;
 pub(crate) mod store;
@@ -61,6 +63,8 @@ pub(crate) enum Command {
     Store(StoreCommand),
     /// Move the streams of a running server into a running Leat.
     Migrate(Box<migrate::Arguments>),
+    /// List dead letters, or send them back.
+    Redrive(Box<redrive::Arguments>),
     /// Print this and exit with success.
     Help(String),
 }

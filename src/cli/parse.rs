@@ -6,7 +6,7 @@ use std::path::Path;
 use super::arguments::{Arguments, FlagValue, last_value};
 use super::flags::{self, Action, Effect};
 use super::signal::SignalCommand;
-use super::{CliError, Command, check, generate, help, migrate, store};
+use super::{CliError, Command, check, generate, help, migrate, redrive, store};
 use crate::cli::manual;
 use crate::config::grammar::System;
 use crate::config::{self, Loaded, LogFormat, Options, SecretOrigin, values};
@@ -19,6 +19,9 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
     }
     if args.next_if(|first| first == migrate::WORD).is_some() {
         return migrate::parse(args);
+    }
+    if args.next_if(|first| first == redrive::WORD).is_some() {
+        return redrive::parse(args);
     }
     if args.next_if(|first| first == "manual").is_some() {
         return manual_page(args);

@@ -1,4 +1,4 @@
-//! One connection as the client of a NATS server: for `outer`, `leat migrate`, `leat store import` and `leat-bench`.
+//! One connection as the client of a NATS server: for `outer`, `cli::remote`, `leat store import` and `leat-bench`.
 
 use std::io;
 use std::time::Duration;

@@ -123,12 +123,17 @@ fn paths_exist() {
 
 #[test]
 fn flags_exist() {
-    let Ok(Command::Help(migrate)) = cli::parse(["migrate", "--help"].map(OsString::from)) else { panic!("no help") };
+    let help_has = |command: &str, name: &str| {
+        let words = command.split(' ').chain(["--help"]).map(OsString::from);
+        let Ok(Command::Help(help)) = cli::parse(words) else { panic!("no help") };
+        help.split_whitespace().any(|word| word.strip_prefix("--") == Some(name))
+    };
     let mut count = 0;
     for Document { path, text } in for_operators() {
-        let has_flag = |name: &str| match path.ends_with("migrate.md") {
-            true => migrate.split_whitespace().any(|word| word.strip_prefix("--") == Some(name)),
-            false => cli::has_flag(name),
+        let has_flag = |name: &str| match path.file_stem().and_then(|page| page.to_str()) {
+            Some("migrate") => help_has("migrate", name),
+            Some("queues") => help_has("redrive send", name),
+            _ => cli::has_flag(name),
         };
         for flag in code(&text).into_iter().filter(|code| code.starts_with('-')) {
             let name = flag.trim_start_matches('-').split([' ', '=']).next().unwrap();
@@ -159,6 +164,7 @@ fn commands_are_understood() {
                     "must specify [-c, --config]",
                     "what is to be done with a store?",
                     "were not provided:\n  <STEP>",
+                    "list or send?",
                 ];
                 assert!(names.iter().any(|name| error.reason.contains(name)), "{}: {line}: {error}", path.display());
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 
 use crate::cli::remote::error::Result;
-use crate::cli::remote::login::{Endpoint, Files};
+use crate::cli::remote::login::{Endpoint, Files, literal_subject};
 use crate::cli::store::help_or_refusal;
 use crate::cli::{CliError, Command};
 use crate::config::values::duration;
@@ -30,7 +30,7 @@ pub(super) enum Step {
 
 /// Moves the streams, buckets and consumers of a running nats-server into a running Leat (see leat manual migrate)
 #[derive(Clone, Debug, PartialEq, Eq, Parser)]
-#[command(name = "leat migrate", bin_name = "leat migrate", no_binary_name = true, after_help = EXIT_CODES)]
+#[command(name = PROGRAM, bin_name = PROGRAM, no_binary_name = true, after_help = EXIT_CODES)]
 pub(crate) struct Arguments {
     pub(super) step: Step,
     /// Only these streams; the stream of a bucket has KV_ or OBJ_ before its name
@@ -100,6 +100,7 @@ pub(crate) struct Arguments {
     to_tlsfirst: bool,
 }
 
+const PROGRAM: &str = "leat migrate";
 const ORIGIN: &str = "The origin";
 const TARGET: &str = "Leat";
 
@@ -112,13 +113,13 @@ impl Arguments {
     pub(super) fn origin(&self) -> Result<Endpoint> {
         let certificate = self.from_tlscert.clone().zip(self.from_tlskey.clone());
         let files = Files { creds: self.from_creds.clone(), ca: self.from_tlsca.clone(), certificate };
-        Endpoint::new("the origin", &urls(self.from.as_deref(), "from")?, files, self.from_tlsfirst)
+        Endpoint::new(PROGRAM, "the origin", &urls(self.from.as_deref(), "from")?, files, self.from_tlsfirst)
     }
 
     pub(super) fn target(&self) -> Result<Endpoint> {
         let certificate = self.to_tlscert.clone().zip(self.to_tlskey.clone());
         let files = Files { creds: self.to_creds.clone(), ca: self.to_tlsca.clone(), certificate };
-        Endpoint::new("Leat", &urls(self.to.as_deref(), "to")?, files, self.to_tlsfirst)
+        Endpoint::new(PROGRAM, "Leat", &urls(self.to.as_deref(), "to")?, files, self.to_tlsfirst)
     }
 }
 
@@ -132,9 +133,4 @@ fn urls(given: Option<&str>, flag: &str) -> Result<String> {
     let variable = format!("LEAT_MIGRATE_{}", flag.to_uppercase());
     let urls = given.map(str::to_owned).or_else(|| std::env::var(&variable).ok());
     urls.ok_or_else(|| format!("name a server with --{flag} or in {variable}").into())
-}
-
-fn literal_subject(text: &str) -> Result<String, &'static str> {
-    let is_literal = crate::base::subject::is_valid_literal(text.as_bytes());
-    if is_literal { Ok(text.to_owned()) } else { Err("expected a subject without wildcards") }
 }

@@ -34,11 +34,9 @@ use std::fmt;
 use std::io::Write as _;
 use std::time::Duration;
 
-use serde::de::IgnoredAny;
-use serde_json::Value;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use tokio::task::{LocalSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 pub(crate) use self::arguments::Arguments;
@@ -51,13 +49,12 @@ use self::plan::{Stage, StreamPlan};
 use self::probe::Probe;
 use self::settings::needs_fence;
 use crate::cli::remote::client::Client;
-use crate::cli::remote::error::{Cause, Result};
+use crate::cli::remote::error::Result;
 use crate::cli::store_tool::describe::count;
 use crate::wire::mqtt::link::STREAM;
 
 /// The first version of nats-server whose streams have metadata, in which a fence is recorded.
 const OLDEST_ORIGIN: [u32; 2] = [2, 10];
-const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 const LINKED: &str = "The two sides are linked, so nothing is forwarded";
@@ -70,9 +67,7 @@ struct Migration<'a> {
 
 /// Carries out a step. The error is one line for standard error.
 pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|it| it.to_string())?;
-    let step = async { Migration::connect(arguments).await?.run().await };
-    LocalSet::new().block_on(&runtime, step).map_err(|error| error.text)
+    super::remote::block_on(async { Migration::connect(arguments).await?.run().await })
 }
 
 impl<'a> Migration<'a> {
@@ -90,15 +85,8 @@ impl<'a> Migration<'a> {
         if !origin.info().is_at_least(OLDEST_ORIGIN) {
             return Err(format!("the origin has version {}, and needs 2.10 or later", origin.info().version).into());
         }
-        for side in [&origin, &target] {
-            match side.call_once::<IgnoredAny>("INFO", &Value::Null, FIRST_TIMEOUT).await {
-                Err(error) if error.cause == Cause::NoResponders => {
-                    return Err(format!("{} has no JetStream for this user", side.side()).into());
-                }
-                Err(error) if error.cause != Cause::Unavailable => return Err(error),
-                _ => {}
-            }
-        }
+        origin.check_jetstream().await?;
+        target.check_jetstream().await?;
         Ok(Self { arguments, origin, target })
     }
 

@@ -14,6 +14,7 @@ use crate::jetstream::api::config::origins::StreamSource;
 use crate::jetstream::api::errors::{CONSUMER_NOT_FOUND, STREAM_NOT_FOUND, UNAVAILABLE};
 use crate::jetstream::api::time::WireTime;
 
+const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_MESSAGE: u16 = 10037;
 /// The only server of a stream in a cluster is away.
 const STREAM_OFFLINE: u16 = 10118;
@@ -135,6 +136,17 @@ impl Client {
     /// Repeats a request until it is answered.
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: &str, body: &Value) -> Result<T> {
         retry(async |limit| self.call_once(call, body, limit).await).await
+    }
+
+    /// Fails at once without JetStream, where other requests would be repeated for long.
+    pub(crate) async fn check_jetstream(&self) -> Result<()> {
+        match self.call_once::<IgnoredAny>("INFO", &Value::Null, FIRST_TIMEOUT).await {
+            Err(error) if error.cause == Cause::NoResponders => {
+                Err(format!("{} has no JetStream for this user", self.side()).into())
+            }
+            Err(error) if error.cause != Cause::Unavailable => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// The names of all streams, or of those that take messages on a subject.

@@ -111,14 +111,20 @@ impl Client {
         body: &[u8],
         limit: Duration,
     ) -> Result<OwnedMessage> {
-        let (bytes, most) = (headers.len() + body.len(), self.info().max_payload);
+        let (subject, headers, payload) = (subject.into(), headers.into(), body.into());
+        self.exchange(OwnedMessage { subject, reply: Vec::new(), headers, payload }, limit).await
+    }
+
+    /// The same for a message that need not be text. Its reply subject is set here.
+    pub(crate) async fn exchange(&self, mut request: OwnedMessage, limit: Duration) -> Result<OwnedMessage> {
+        let subject = &*String::from_utf8_lossy(&request.subject);
+        let (bytes, most) = (request.headers.len() + request.payload.len(), self.info().max_payload);
         if bytes > most {
             return Err(format!("{}: {subject} needs a max_payload of {bytes}, not {most}", self.side()).into());
         }
         let (id, (sender, answer)) = (self.new_id(), oneshot::channel());
         self.0.requests.borrow_mut().insert(id, (subject.to_owned(), sender));
-        let reply = format!("{}.{id}", self.0.inbox).into_bytes();
-        let request = OwnedMessage { subject: subject.into(), reply, headers: headers.into(), payload: body.into() };
+        request.reply = format!("{}.{id}", self.0.inbox).into_bytes();
         let answer = timeout(limit, async {
             self.publish(&request).await;
             answer.await

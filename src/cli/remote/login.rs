@@ -20,6 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The servers of one side, and how to log in there.
 pub(crate) struct Endpoint {
+    /// What the server calls this client.
+    program: &'static str,
     /// What messages call this side.
     pub(crate) side: &'static str,
     urls: Vec<ServerUrl>,
@@ -35,7 +37,13 @@ pub(crate) struct Files {
 }
 
 impl Endpoint {
-    pub(crate) fn new(side: &'static str, urls: &str, files: Files, is_tls_first: bool) -> Result<Self> {
+    pub(crate) fn new(
+        program: &'static str,
+        side: &'static str,
+        urls: &str,
+        files: Files,
+        is_tls_first: bool,
+    ) -> Result<Self> {
         let about = |why: String| Error::from(why).about(side);
         let has_scheme = |scheme| urls.split(',').any(|url| url.trim().starts_with(scheme));
         if has_scheme("ws://") || has_scheme("wss://") {
@@ -48,7 +56,7 @@ impl Endpoint {
         let options =
             TlsOptions { certificates: Vec::from_iter(certificates), ca_file: files.ca, ..TlsOptions::default() };
         let tls = ClientTls { options, is_required, is_first: is_tls_first, warn: |_| {} };
-        Ok(Self { side, urls: urls.map_err(about)?, signer, tls })
+        Ok(Self { program, side, urls: urls.map_err(about)?, signer, tls })
     }
 
     /// Logs in at the first server that lets it.
@@ -67,7 +75,7 @@ impl Endpoint {
         let socket = TcpStream::connect((url.host.as_str(), url.port)).await?;
         let mut client = self.tls.open(socket, &url.host).await?;
         let mut options = json!({
-            "name": "leat migrate", "lang": "rust", "version": VERSION, "headers": true, "no_responders": true,
+            "name": self.program, "lang": "rust", "version": VERSION, "headers": true, "no_responders": true,
             "protocol": 1,
         });
         if let Some(signer) = &self.signer {
@@ -80,4 +88,10 @@ impl Endpoint {
         client.execute(b"").await?;
         Ok(client)
     }
+}
+
+/// Reads the value of `--inbox-prefix`.
+pub(crate) fn literal_subject(text: &str) -> Result<String, &'static str> {
+    let is_literal = crate::base::subject::is_valid_literal(text.as_bytes());
+    if is_literal { Ok(text.to_owned()) } else { Err("expected a subject without wildcards") }
 }

@@ -5,3 +5,11 @@ pub(super) mod client;
 pub(super) mod error;
 pub(super) mod login;
 pub(super) mod reader;
+
+use tokio::task::LocalSet;
+
+/// Runs a command that has clients. The error is one line for standard error.
+pub(super) fn block_on(command: impl Future<Output = error::Result<()>>) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|it| it.to_string())?;
+    LocalSet::new().block_on(&runtime, command).map_err(|error| error.text)
+}
