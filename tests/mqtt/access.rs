@@ -12,6 +12,7 @@ const ACCOUNTS: &str = r#"accounts {
   A { jetstream: enabled, users: [
     {user: all, password: x}
     {user: nats, password: x, allowed_connection_types: [STANDARD]}
+    {user: listed, password: x, permissions: {publish: ["$MQTT.>", "*.*.x"], subscribe: ["$MQTT.>", "*.*.x"]}}
     {user: few, password: x, permissions: {publish: {deny: "secret.>"}, subscribe: {deny: "secret.>"}}}
   ] }
   B { jetstream: enabled, users: [{user: other, password: x}] }
@@ -64,6 +65,27 @@ fn permissions_hold_for_publishes_queues_retained_messages_and_wills() {
     assert_eq!([nats.next_msg().subject, nats.next_msg().subject], ["$MQTT.pub.open", "$MQTT.msgs.open"]);
     nats.publish("$MQTT.pub.secret.b", "x");
     nats.expect("-ERR 'Permissions Violation for Publish to \"$MQTT.pub.secret.b\"'\r\n");
+}
+
+#[test]
+fn a_copy_needs_the_permission_for_its_original_in_both_directions() {
+    let (_config, server) = start_with("", ACCOUNTS);
+    let secrets = ["$MQTT.msgs.secret.a", "$MQTT.msgs.$sparkplug.certificates.secret.a"];
+    for user in ["few", "listed"] {
+        let (mut client, mut other) = (server.user(user), server.user("all"));
+        client.subscribe("$MQTT.msgs.>", "1");
+        for subject in secrets {
+            client.publish(subject, "");
+            client.expect(format!("-ERR 'Permissions Violation for Publish to \"{subject}\"'\r\n"));
+            other.publish(subject, "");
+        }
+        other.publish("$MQTT.msgs.open.a.x", "");
+        assert_eq!(client.next_msg().subject, "$MQTT.msgs.open.a.x");
+        // A leading wildcard of MQTT matches no copy.
+        if user == "listed" {
+            Hello::persistent("s").of(user).connect(&server).subscribe("$share/g/+/+/x", 1);
+        }
+    }
 }
 
 #[test]

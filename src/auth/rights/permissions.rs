@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::rules::{Looks, Rules};
-use crate::base::subject::{has_wildcard, is_same, overlaps};
+use crate::base::subject::{has_wildcard, is_same};
 use crate::config::access::permissions as config;
-use crate::wire::mqtt::link::PUBLISH_PREFIX;
-use crate::wire::mqtt::{COPY_PREFIXES, original_of};
+use crate::wire::mqtt::{matches_copies, originals_pass};
 
 /// The rules of one user.
 #[derive(Debug)]
@@ -94,17 +93,18 @@ impl Permissions {
         self.publish == other.publish && self.subscribe == other.subscribe && self.responses == other.responses
     }
 
-    /// Whether [`Permissions::may_receive`] says the same of both.
-    pub(crate) fn receive_alike(&self, other: &Self) -> bool {
-        self.id == other.id || self.subscribe.deny == other.subscribe.deny
+    /// Whether [`Permissions::may_receive`] says the same of both, for the subjects of a pattern.
+    pub(crate) fn receive_alike(&self, other: &Self, pattern: &[u8]) -> bool {
+        let (one, another) = (&self.subscribe, &other.subscribe);
+        self.id == other.id || one.deny == another.deny && (!matches_copies(pattern) || one.allow == another.allow)
     }
 
     /// Whether the rules allow to publish to `subject`. Replies that are allowed for a while are not among them.
     fn may_publish(&self, subject: &[u8], looks: &mut Looks) -> bool {
         let Directed { allow, deny } = &self.publish;
-        // What is published to the sessions of MQTT is published on its own subject too.
-        let mut names = std::iter::once(subject).chain(subject.strip_prefix(PUBLISH_PREFIX.as_bytes()));
-        names.all(|name| allow.as_ref().is_none_or(|allow| allow.name(name, looks)) && !deny.name(name, looks))
+        let mut passes =
+            |name: &[u8]| allow.as_ref().is_none_or(|allow| allow.name(name, looks)) && !deny.name(name, looks);
+        passes(subject) && originals_pass(subject, passes)
     }
 
     /// The same for a subject with two names: one has to be allowed, and neither may be denied.
@@ -127,24 +127,37 @@ impl Permissions {
         if deny.matching(subject, queue, looks).denies() {
             return None;
         }
-        let may_be_of_mqtt =
-            || *deny != Rules::default() && COPY_PREFIXES.iter().any(|it| overlaps(&[it, &b">"[..]].concat(), subject));
-        let is_partly_denied = has_wildcard(subject) && deny.may_overlap(subject, looks) || may_be_of_mqtt();
+        let is_partly_denied =
+            self.denies_part_of(subject, looks) || matches_copies(subject) && !self.subscribe.allows_all(queue, looks);
         Some(if is_partly_denied { Receives::Some } else { Receives::All })
+    }
+
+    /// Whether a pattern that may be subscribed to has subjects that are denied themselves, and not as copies. Adds to `looks`.
+    pub(crate) fn denies_part_of(&self, pattern: &[u8], looks: &mut Looks) -> bool {
+        has_wildcard(pattern) && self.subscribe.deny.may_overlap(pattern, looks)
     }
 
     /// Whether a subscription in `queue` may get a message on `subject`. Adds to `looks`.
     #[must_use]
     pub(crate) fn may_receive(&self, subject: &[u8], queue: Option<&[u8]>, looks: &mut Looks) -> bool {
-        std::iter::once(subject)
-            .chain(original_of(subject))
-            .all(|name| !self.subscribe.deny.matching(name, queue, looks).denies())
+        let Directed { allow, deny } = &self.subscribe;
+        // That the subject itself is allowed was settled with the subscription.
+        !deny.matching(subject, queue, looks).denies()
+            && originals_pass(subject, |original| {
+                allow.as_ref().is_none_or(|allow| allow.matching(original, queue, looks).allows())
+                    && !deny.matching(original, queue, looks).denies()
+            })
     }
 }
 
 impl Directed {
     fn new(rules: &config::SubjectRules) -> Self {
         Self { allow: rules.allow.as_deref().map(Rules::new), deny: Rules::new(&rules.deny) }
+    }
+
+    fn allows_all(&self, queue: Option<&[u8]>, looks: &mut Looks) -> bool {
+        self.deny == Rules::default()
+            && self.allow.as_ref().is_none_or(|allow| allow.covering(b">", queue, looks).allows())
     }
 }
 

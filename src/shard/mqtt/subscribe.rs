@@ -10,7 +10,7 @@ use crate::wire::errors::Violation;
 use crate::wire::mqtt::Reason;
 use crate::wire::mqtt::control::{self, RetainHandling};
 use crate::wire::mqtt::link::{Action, Filter, FilterChange};
-use crate::wire::mqtt::topic::Patterns;
+use crate::wire::mqtt::topic::{Patterns, hides_dollar};
 
 /// What a subscription has beside its subject.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,7 +90,7 @@ impl MqttHandler<'_> {
                 Ok,
             ) {
                 // The store would give it a share of messages that it may not have, and no other member would get those.
-                Ok(sub_slot) if is_stored_share && self.shard.local.subs[sub_slot].is_filtered => {
+                Ok(sub_slot) if is_stored_share && self.shard.local.is_partly_denied(sub_slot) => {
                     self.remove_filter(slot, &filter.text);
                     return Err(Reason::NotAuthorized);
                 }
@@ -131,6 +131,14 @@ impl MqttHandler<'_> {
 }
 
 impl Local {
+    /// Whether permissions keep messages from a subscription of MQTT. One with a leading wildcard gets no copies anyway.
+    fn is_partly_denied(&mut self, sub_slot: SubSlot) -> bool {
+        let sub = &self.subs[sub_slot];
+        let permits = self.conns[sub.conn].permits.as_ref().filter(|_| sub.is_filtered);
+        permits
+            .is_some_and(|it| !hides_dollar(&sub.subject) || it.rules().denies_part_of(&sub.subject, &mut self.looks))
+    }
+
     fn set_sub_options(&mut self, SubSlot(index): SubSlot, options: SubOptions) {
         let all = &mut self.mqtt.options;
         all.resize(all.len().max(index as usize + 1), SubOptions::default());

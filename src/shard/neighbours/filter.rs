@@ -2,7 +2,7 @@
 
 use crate::base::subject::{PatternMap, is_subset, matches, overlaps};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
-use crate::wire::mqtt::original_of;
+use crate::wire::mqtt::originals_pass;
 
 /// Several sets of rules, all of which have to allow a subject.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl Filter {
             let has = |rules: &PatternMap<SubjectRule>| rules.matching(name).iter().any(|rule| is_about(rule, queue));
             self.allow.iter().all(has) && !has(&self.deny)
         };
-        self.lets_ordinary && !subject.starts_with(b"$") || passes(subject) && original_of(subject).is_none_or(passes)
+        self.lets_ordinary && !subject.starts_with(b"$") || passes(subject) && originals_pass(subject, passes)
     }
 
     /// Whether all messages are known to pass whose subjects begin with these tokens.

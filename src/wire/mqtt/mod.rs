@@ -15,6 +15,8 @@ pub(crate) mod stream;
 mod tests;
 pub(crate) mod topic;
 
+use crate::base::subject::overlaps;
+
 /// The protocol that a client has asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Version {
@@ -65,13 +67,27 @@ pub(crate) const PINGRESP: &[u8] = &[0xD0, 0];
 pub(crate) const LENGTH_MAX: usize = (1 << 28) - 1;
 
 /// Behind these prefixes there are copies of messages. Who is denied the original is denied those.
-pub(crate) const COPY_PREFIXES: [&[u8]; 3] =
-    [link::QUEUED_PREFIX, link::PUBLISH_PREFIX.as_bytes(), sparkplug::CERTIFICATES];
+const COPY_PREFIXES: [&[u8]; 3] = [link::QUEUED_PREFIX, link::PUBLISH_PREFIX.as_bytes(), sparkplug::CERTIFICATES];
 
-/// The subject of the message that one on this subject is a copy of.
+/// Whether the subject of each message `passes` that one on this subject is a copy of, be it the copy of a copy.
+///
+/// No server nests more prefixes than there are. A subject that does is refused, since each would cost a look at all the rest.
 #[inline]
-pub(crate) fn original_of(subject: &[u8]) -> Option<&[u8]> {
-    COPY_PREFIXES.iter().find_map(|prefix| subject.strip_prefix(*prefix))
+pub(crate) fn originals_pass(mut subject: &[u8], mut passes: impl FnMut(&[u8]) -> bool) -> bool {
+    let mut depth = 0;
+    while let Some(original) = COPY_PREFIXES.iter().find_map(|prefix| subject.strip_prefix(*prefix)) {
+        (subject, depth) = (original, depth + 1);
+        if depth > COPY_PREFIXES.len() || !passes(original) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Whether a pattern matches the subject of any copy.
+pub(crate) fn matches_copies(pattern: &[u8]) -> bool {
+    matches!(pattern, [b'$' | b'*' | b'>', ..])
+        && COPY_PREFIXES.iter().any(|prefix| overlaps(&[prefix, &b">"[..]].concat(), pattern))
 }
 
 /// Where a packet lies.

@@ -34,7 +34,8 @@ impl FilteredMembers {
         let (pattern, Some(group)) = split_key(key) else { unreachable!("only members are told") };
         let filters = self.0.entry(group.into()).or_default();
         let has_room = filters.len() < FILTERS_MAX;
-        match filters.iter_mut().find(|it| it.pos == pos && *it.pattern == *pattern && it.rules.receive_alike(rules)) {
+        let is_alike = |it: &Filter| it.pos == pos && *it.pattern == *pattern && it.rules.receive_alike(rules, pattern);
+        match filters.iter_mut().find(|it| is_alike(it)) {
             Some(filter) if comes => filter.members += 1,
             Some(filter) => filter.members -= 1,
             None if comes && has_room => {
