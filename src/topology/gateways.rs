@@ -67,6 +67,8 @@ struct Remote {
     jetstream_servers: RefCell<Vec<Info>>,
     /// The outbound connection has told those, or that there are none.
     has_answered: Cell<bool>,
+    /// This one, or an earlier one.
+    has_ever_answered: Cell<bool>,
     /// A Leat has given that answer when this server had no JetStream.
     is_answer_old: Cell<bool>,
     inbound_count: Cell<usize>,
@@ -145,8 +147,11 @@ impl Gateways {
 
     /// Puts the other clusters into the overview, from where routes tell the members of them.
     fn publish(&self) {
-        let shown =
-            |remote: &Remote| RemoteGateway { urls: remote.addresses(), is_connected: remote.has_outbound.get() };
+        let shown = |remote: &Remote| RemoteGateway {
+            urls: remote.addresses(),
+            is_connected: remote.has_outbound.get(),
+            has_ever_answered: remote.has_ever_answered.get(),
+        };
         let gateways = self.remotes.borrow().iter().map(|(name, remote)| (name.clone(), shown(remote))).collect();
         self.node.update(|overview| overview.gateways = gateways);
         self.tell_links();
@@ -439,6 +444,9 @@ impl Gateways {
             }
             remote.jetstream_servers.replace(info.jetstream_servers.iter().take(URLS_MAX).map(Info::summary).collect());
             remote.has_answered.set(!info.may_have_jetstream_servers);
+            remote.has_ever_answered.update(|has| has || remote.has_answered.get());
+            let has_streams = info.jetstream_servers.iter().any(|server| server.has_streams);
+            self.node.update(|overview| overview.has_met_streams |= has_streams);
             if info.may_have_jetstream_servers && self.awaits_meta_group() {
                 tracing::info!("JetStream waits for the missing servers of cluster {:?}", remote.name);
             }

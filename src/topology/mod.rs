@@ -179,5 +179,6 @@ fn spawn_kinds(node: &Rc<Node>, listeners: Listeners) {
     let gateways = node.settings().options.gateway.clone().zip(listeners.gateways);
     let gateways = gateways.map(|(options, listener)| Gateways::start(node.clone(), links.clone(), options, listener));
     leafnodes::spawn(node, extension, listeners.leafnodes);
+    spawn_local(node.clone().watch_for_streams());
     spawn_local(Routes::run(node.clone(), links, listeners.routes, gateways));
 }

@@ -3,10 +3,13 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::spawn_local;
+use tokio::time::timeout;
 
+use super::dial::redial_time;
 use super::greeting::Greeting;
 use super::overview::Overview;
 use super::settings::Settings;
@@ -93,6 +96,20 @@ impl Node {
     pub(super) fn follow_meta_group(self: &Rc<Self>) {
         self.follow(self.shards.state.meta_group.subscribe(), |overview| &mut overview.meta_group);
         self.follow(self.shards.state.admission.subscribe(), |overview| &mut overview.admission);
+    }
+
+    /// Tells the shards whether the other servers are without streams. Those that this one does not dial get the time to dial it.
+    pub(super) async fn watch_for_streams(self: Rc<Self>) {
+        let (mut changes, verdict) = (self.changes(), &self.shards.state.is_cluster_without_streams);
+        let is_in_doubt = |overview: &Overview| !overview.knows_of_no_streams();
+        while changes.wait_for(Overview::knows_of_no_streams).await.is_ok() {
+            let backs_off = self.settings().options.routing().is_some_and(|cluster| cluster.link.connect_backoff);
+            if timeout(redial_time(backs_off), changes.wait_for(is_in_doubt)).await.is_err() {
+                verdict.store(true, Relaxed);
+                drop(changes.wait_for(is_in_doubt).await);
+                verdict.store(false, Relaxed);
+            }
+        }
     }
 
     fn follow<T: Clone + 'static>(self: &Rc<Self>, mut values: watch::Receiver<T>, field: fn(&mut Overview) -> &mut T) {

@@ -37,6 +37,8 @@ pub(crate) struct Overview {
     pub(super) has_jetstream: bool,
     /// A configured route has not answered yet.
     pub(super) awaits_routes: bool,
+    /// A Leat with JetStream has been among the members, or in another cluster, since the start.
+    pub(super) has_met_streams: bool,
     /// The id of the meta group of which this server has a replica, and its version.
     pub(super) meta_group: Option<(u32, ClusterVersion)>,
     /// `None` until JetStream has read its store.
@@ -75,6 +77,8 @@ pub(crate) struct RemoteGateway {
     pub(crate) urls: Vec<String>,
     /// This server has its outbound connection there.
     pub(crate) is_connected: bool,
+    /// It has told which of its servers have JetStream, now or earlier.
+    pub(super) has_ever_answered: bool,
 }
 
 impl Overview {
@@ -131,6 +135,13 @@ impl Overview {
                 self.own.websocket = reachable(websocket.advertise.as_deref(), websocket.host(), port);
             }
         }
+    }
+
+    /// Whether there are other servers, all that are known of have answered, and none has told of a Leat with JetStream.
+    pub(super) fn knows_of_no_streams(&self) -> bool {
+        let have_all_answered = !self.awaits_routes && self.gateways.values().all(|it| it.has_ever_answered);
+        let has_company = self.has_had_members || !self.gateways.is_empty();
+        have_all_answered && has_company && !self.has_met_streams && self.clustered_domains.is_empty()
     }
 
     /// What clients are told. A server that is alone names no addresses, and one that is leaving those of the others.

@@ -1,8 +1,8 @@
 //! Devices on servers that are linked, with nats-server among them.
 
-use super::device::{Hello, PUBACK, QOS1};
+use super::device::{Device, Hello, PUBACK, QOS1};
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
-use crate::cluster::sites::{Site, cluster};
+use crate::cluster::sites::{Site, cluster, passing};
 use crate::support::{free_port, side_by_side};
 
 /// A server with a port for MQTT; `more` may give it JetStream.
@@ -43,6 +43,29 @@ fn devices_reach_each_other_over_a_leafnode() {
 }
 
 #[test]
+fn the_lists_of_a_leafnode_hold_for_copies_and_for_copies_of_those() {
+    side_by_side([r#"{allow: ["open", "probe.>", "$MQTT.>", "$sparkplug.>"]}"#, "{deny: secret}"], |list| {
+        let port = free_port();
+        let users =
+            format!("{{user: leaf, password: x, permissions: {{publish: {list}, subscribe: {list}}}}}, {{user: a}}");
+        let accepting = format!(
+            "authorization {{ users: [{users}] }}\nno_auth_user: a\nleafnodes {{ listen: \"127.0.0.1:{port}\" }}"
+        );
+        let hub = Site::start(Leat(1), &accepting);
+        let leaf =
+            Site::start(Leat(1), &format!("leafnodes {{ remotes: [{{url: \"nats://leaf:x@127.0.0.1:{port}\"}}] }}"));
+        let prefixes = ["$MQTT.pub.", "$MQTT.pub.$sparkplug.certificates."];
+        let [secret, open] = ["secret", "open"].map(|subject| prefixes.map(|prefix| format!("{prefix}{subject}")));
+        let subjects = Vec::from_iter(secret.iter().chain(&open).map(String::as_str));
+        for (from, to) in [(&leaf, &hub), (&hub, &leaf)] {
+            let mut receiver = to.server.client();
+            receiver.subscribe("$MQTT.pub.>", "1");
+            assert_eq!(passing(&mut from.server.client(), &mut receiver, &subjects), open);
+        }
+    });
+}
+
+#[test]
 fn a_device_asks_a_client_of_nats_server_over_a_route_or_a_gateway() {
     side_by_side([true, false], |is_routed| {
         let gateway = |name, others| format!("gateway {{ name: {name}, listen: %gateway%, gateways: [{others}] }}");
@@ -67,16 +90,58 @@ fn a_device_asks_a_client_of_nats_server_over_a_route_or_a_gateway() {
     });
 }
 
+/// Publishes, and sees that the server has had the turns for an acknowledgement without giving one.
+fn publish_unacknowledged(port: u16) -> Device {
+    let mut device = Hello::clean("").connect_to(port);
+    device.send_publish(QOS1, "a", 1, b"", "x");
+    // This CONNACK comes when the server has looked for the stream, and given up waiting for it or found it absent.
+    Hello::clean("named").connect_to(port);
+    device.send(0xC0, b"");
+    device.expect(0xD0);
+    device
+}
+
 #[test]
-fn a_server_without_jetstream_acknowledges_nothing_until_it_has_a_route() {
+fn a_server_without_jetstream_waits_for_the_one_with_the_sessions_whoever_else_answers() {
+    side_by_side([true, false], |is_routed| {
+        let (port, mate) = (free_port(), Site::start(Reference, &cluster("", &[])));
+        let gateway = |name, keys| format!("gateway {{ name: {name}, {keys} }}");
+        let (own, theirs) = match is_routed {
+            true => (cluster("", &[mate.route, port]), format!("cluster {{ name: C, listen: \"127.0.0.1:{port}\" }}")),
+            false => {
+                let remotes = format!("listen: %gateway%, gateways: [{{name: J, url: \"nats://127.0.0.1:{port}\"}}]");
+                (
+                    cluster("", &[mate.route]) + &gateway("C", remotes),
+                    gateway("J", format!("listen: \"127.0.0.1:{port}\"")),
+                )
+            }
+        };
+        let (mut keeper, at_keeper) = start(Leat(1), "keeper", &format!("jetstream {{ store_dir: store }}\n{theirs}"));
+        Hello::persistent("s").connect_to(at_keeper).subscribe("a", 1);
+        keeper.server.kill();
+        let (front, at_front) = start(Leat(1), "front", &own);
+        front.talks_to(&mate);
+        let mut device = publish_unacknowledged(at_front);
+        keeper.server.restart_same_port();
+        device.expect_ack(PUBACK, 1);
+        assert!(Hello::persistent("s").connect_to(at_keeper).receive().ends_with(" a x"));
+    });
+}
+
+#[test]
+fn a_server_without_jetstream_acknowledges_when_jetstream_says_that_the_account_has_none() {
+    let accounts = "accounts { A { users: [{user: a}] } }\nno_auth_user: a";
+    let (keeper, _) =
+        start(Leat(1), "keeper", &format!("jetstream {{ store_dir: store }}\n{accounts}\n{}", cluster("", &[])));
+    let (_front, port) = start(Leat(1), "front", &format!("{accounts}\n{}", cluster("", &[keeper.route])));
+    Hello::clean("").connect_to(port).publish(QOS1, "a", "x");
+}
+
+#[test]
+fn a_cluster_without_jetstream_acknowledges_when_all_its_routes_have_said_so() {
     let route = free_port();
     let (_front, port) = start(Leat(1), "front", &cluster("", &[route]));
-    let mut device = Hello::clean("d").connect_to(port);
-    device.send_publish(QOS1, "a", 1, b"", "x");
-    for _ in 0..3 {
-        device.send(0xC0, b"");
-        device.expect(0xD0);
-    }
+    let mut device = publish_unacknowledged(port);
     let _other = Site::start_at(Leat(1), route, &cluster("", &[]));
     device.expect_ack(PUBACK, 1);
 }

@@ -41,10 +41,20 @@ pub struct MqttSettings {
     pub(crate) session_expiry: Option<Duration>,
     pub(crate) rejects_qos2: bool,
     pub(crate) downgrades_qos2: bool,
-    /// This server has JetStream.
-    pub(crate) creates_stream: bool,
-    /// It is in a cluster.
-    pub(crate) is_routed: bool,
+    pub(crate) keeper: Keeper,
+}
+
+/// Whose JetStream may keep the sessions of a server's clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Keeper {
+    #[default]
+    Nobody,
+    /// Its own, alone or with others.
+    Itself,
+    /// That of a hub whose domain it names.
+    Hub,
+    /// That of servers behind its routes or gateways, if they have any.
+    Cluster,
 }
 
 impl MqttSettings {
@@ -52,12 +62,14 @@ impl MqttSettings {
     pub(crate) fn of(options: &Options) -> Self {
         let given = options.mqtt.as_ref().map(|mqtt| mqtt.settings.clone()).unwrap_or_default();
         let routes = options.routing().map(|cluster| cluster.routes.len().clamp(1, 3) as u8);
-        Self {
-            replicas: given.replicas.or(routes),
-            creates_stream: options.jetstream.is_some(),
-            is_routed: routes.is_some(),
-            ..given
-        }
+        let may_reach_hub = options.is_clustered() || options.extending_remotes().next().is_some();
+        let keeper = match options.jetstream {
+            Some(_) => Keeper::Itself,
+            None if options.borrowed_domain().is_some() && may_reach_hub => Keeper::Hub,
+            None if options.is_clustered() => Keeper::Cluster,
+            None => Keeper::Nobody,
+        };
+        Self { replicas: given.replicas.or(routes), keeper, ..given }
     }
 
     /// Most messages that one side has sent and the other has not finished with.

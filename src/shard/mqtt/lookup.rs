@@ -1,7 +1,10 @@
 //! Whether an account has a store. The first link that finds none creates it, as a client of JetStream's API.
 //!
-//! Without a store, publishes are acknowledged unstored. So one that has been heard is never taken to be absent. Another is only if
-//! JetStream says so, or there is none in reach. Silence may be an election, or a route that is not up yet.
+//! Without a store, publishes are acknowledged unstored. So it is absent only if the configuration rules it out, JetStream says so,
+//! or the other servers have said that they have no JetStream. Silence and missing interest prove nothing: they may be an election,
+//! or a route that is not up yet.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::Value;
 
@@ -9,8 +12,8 @@ use super::link::Presence;
 use super::publish::Parts;
 use super::{Inbox, MqttHandler};
 use crate::auth::AccountNo;
+use crate::config::listeners::mqtt::Keeper;
 use crate::shard::io::Io;
-use crate::shard::routing::account::Account;
 use crate::wire::mqtt::link::{STREAM, STREAM_MARK};
 use crate::wire::mqtt::stream;
 
@@ -31,21 +34,23 @@ impl MqttHandler<'_> {
             return;
         }
         link.clock.next_lookup = now + LOOKUP_INTERVAL_NS;
-        let system = self.shard.config.access.system_account().map(|system| &self.shard.router.accounts[system]);
-        let is_cut_off = self.shard.config.mqtt.is_routed && !system.is_some_and(Account::has_neighbours);
-        let has_jetstream = match self.shard.config.mqtt.creates_stream {
-            true => self.has_own_jetstream(account),
-            false => self.shard.router.accounts[account].services.has_jetstream(),
-        };
-        if has_jetstream {
+        let (keeper, facts) = (self.shard.config.mqtt.keeper, self.shard.config.access.account(account));
+        // A JWT is the same everywhere, but the file of a server without JetStream need not say which accounts have it.
+        let is_told = keeper == Keeper::Itself || self.shard.config.access.token(&facts.name).is_some();
+        let is_ruled_out = is_told && facts.storage.is_none();
+        // The default account has JetStream without anybody having asked for that.
+        let is_expected = facts.storage.is_some() && account != AccountNo::DEFAULT;
+        if keeper == Keeper::Nobody || is_ruled_out {
+            self.note_absence(account, false);
+        } else if keeper != Keeper::Cluster || self.shard.router.accounts[account].services.has_jetstream() {
             self.ask_api(io, account, "INFO", b"");
-        } else if self.shard.config.mqtt.creates_stream || !is_cut_off {
+        } else if !is_expected && self.shard.local.shared.is_cluster_without_streams.load(Relaxed) {
             self.note_absence(account, false);
         }
     }
 
     fn has_own_jetstream(&self, account: AccountNo) -> bool {
-        self.shard.config.mqtt.creates_stream && self.shard.config.access.account(account).storage.is_some()
+        self.shard.config.mqtt.keeper == Keeper::Itself && self.shard.config.access.account(account).storage.is_some()
     }
 
     fn ask_api<I: Io>(&mut self, io: &mut I, account: AccountNo, call: &str, payload: &[u8]) {

@@ -272,6 +272,7 @@ impl Routes {
             let urls = |member: &Member| member.urls(in_force.cluster.no_advertise);
             overview.members = members.iter().map(|(id, member)| (id.clone(), urls(member))).collect();
             overview.has_had_members |= !members.is_empty();
+            overview.has_met_streams |= members.values().any(|member| member.info.has_streams);
             for Member { info, .. } in members.values() {
                 let own = services::meta_group(info).map(|_| &info.domain);
                 let room = DOMAINS_MAX.saturating_sub(overview.clustered_domains.len());

@@ -164,11 +164,6 @@ impl RemoteServices {
 }
 
 impl Account {
-    /// Whether another server has told of any interest.
-    pub(crate) fn has_neighbours(&self) -> bool {
-        !self.holders.is_empty()
-    }
-
     /// The weight of another server's interest in `key` changes.
     pub(crate) fn neighbour_interest(&mut self, holder: &Arc<Holder>, key: &[u8], old: u32, new: u32) {
         let number = holder.number;
