@@ -204,6 +204,31 @@ fn sessions_count_against_the_storage_of_their_account() {
 }
 
 #[test]
+fn deep_filters_count_as_memory_and_an_account_that_has_used_that_up_gets_no_more_queued() {
+    let user = |name| format!("{name} {{ jetstream: enabled, users: [{{user: {name}, password: x}}] }}");
+    let (_config, server) =
+        start_with("", &format!("leat {{ memory_limit: 64MB }}\naccounts {{ {}, {} }}", user("A"), user("B")));
+    let mut publishers = ["A", "B"].map(|user| {
+        leave_subscribed(&server, Hello::persistent("s").of(user), "a", 1);
+        Hello::clean("p").of(user).v5(b"").connect(&server)
+    });
+    let deep = |number: usize| format!("{number}{}/#", "/a".repeat(1500));
+    let hello = Hello::persistent("deep").of("A");
+    leave_subscribed(&server, hello, &deep(0), 1);
+    wait_until("each level is charged", TIMEOUT, || server.charged_bytes("A") > 1500 * 100);
+    let (mut device, mut count) = (hello.connect(&server), 0);
+    wait_until("a message of the large account is refused", TIMEOUT, || {
+        for _ in 0..10 {
+            count += 1;
+            device.subscribe_with(&deep(count), 1, b"");
+        }
+        publishers[0].send_publish(QOS1, "a", 1, b"", "x");
+        publishers[0].expect(PUBACK) == [0, 1, 0x97]
+    });
+    publishers[1].publish(QOS1, "a", "x");
+}
+
+#[test]
 fn a_republished_message_reaches_a_session_although_another_has_queued_the_original() {
     let (_config, server) = start();
     let stream = json!({"subjects": ["in"], "republish": {"src": "in", "dest": "out"}});

@@ -18,6 +18,7 @@ use prost::Message;
 use roaring::RoaringTreemap;
 
 use super::records::{Key, Progress, Receivers, SessionRecord};
+use super::sessions::level_bytes;
 use crate::base::clock::Time;
 use crate::base::subject::is_valid_literal;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, Damage};
@@ -51,6 +52,7 @@ pub(in crate::jetstream::home) struct Arrival {
     reply: Vec<u8>,
     last_named: u64,
     bytes: usize,
+    level_bytes: usize,
 }
 
 /// A key and a value.
@@ -85,9 +87,14 @@ impl Arrival {
         self.last_named
     }
 
-    /// The memory that the store is going to need.
+    /// What its records count against the storage of its account.
     pub(in crate::jetstream::home) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The memory that the store is going to need.
+    pub(in crate::jetstream::home) fn memory_bytes(&self) -> usize {
+        self.bytes + self.level_bytes
     }
 
     /// Returns the records that are to be set for this one.
@@ -115,8 +122,9 @@ impl Arrival {
             }
             Key::Filter(_, text) => {
                 let filter = Filter { text: String::new(), ..decode(value)? };
-                check(is_text(text.as_bytes()) && Patterns::of(text).is_some())?;
-                check(filter.qos <= 2 && filter.id <= SUBSCRIPTION_ID_MAX)?;
+                let patterns = Patterns::of(text).ok_or(DAMAGED)?;
+                check(is_text(text.as_bytes()) && filter.qos <= 2 && filter.id <= SUBSCRIPTION_ID_MAX)?;
+                self.level_bytes += if filter.qos > 0 { level_bytes(&patterns) } else { 0 };
                 filter.encode_to_vec()
             }
             Key::Unreleased(..) if value.is_empty() => Vec::new(),

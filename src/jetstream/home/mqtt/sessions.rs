@@ -8,7 +8,7 @@ use prost::Message;
 use super::queue::Queue;
 use super::records::{Receivers, SessionRecord};
 use crate::base::clock::{Clock, Tick};
-use crate::base::subject::Index;
+use crate::base::subject::{Index, has_wildcard, tokens};
 use crate::wire::mqtt::link::{self, FOREVER_S, Filter};
 use crate::wire::mqtt::topic::{Patterns, hides_dollar};
 
@@ -19,6 +19,8 @@ const FILTER_BYTES: usize = 300;
 const MESSAGE_BYTES: usize = 200;
 const QUEUED_BYTES: usize = 32;
 const UNRELEASED_BYTES: usize = 150;
+/// Each further level of a filter with a wildcard is a node of the index, unless another filter begins alike.
+const LEVEL_BYTES: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct Session {
@@ -72,8 +74,9 @@ pub(super) struct Sessions {
     /// Sessions whose progress is not recorded.
     pub(super) advanced: BTreeSet<u32>,
     timers: BTreeSet<(Tick, u32)>,
-    /// Of all but the queues, and how many places those have together.
+    /// Of sessions and filters with their records; of the levels of those filters; how many places the queues have together.
     bytes: usize,
+    level_bytes: usize,
     queued: usize,
     /// The packet ids that they have not released.
     pub(super) unreleased: usize,
@@ -121,12 +124,13 @@ impl Sessions {
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+            + self.level_bytes
             + self.references.len() * MESSAGE_BYTES
             + self.queued * QUEUED_BYTES
             + self.unreleased * UNRELEASED_BYTES
     }
 
-    /// The part of that which is not for messages.
+    /// The part of that which stands for records of sessions and filters.
     pub(super) fn record_bytes(&self) -> usize {
         self.bytes
     }
@@ -176,6 +180,8 @@ impl Sessions {
         let bytes = FILTER_BYTES + 2 * text.len();
         self.bytes = if is_added { self.bytes + bytes } else { self.bytes - bytes };
         let Some(patterns) = Patterns::of(text).filter(|_| filter.qos > 0) else { return };
+        let bytes = level_bytes(&patterns);
+        self.level_bytes = if is_added { self.level_bytes + bytes } else { self.level_bytes - bytes };
         let (qos, is_shared) = (filter.qos.min(2) as u8, patterns.queue.is_some());
         let (no_local, filter) = (filter.no_local, link::hash(patterns.queue.as_deref().unwrap_or(text.as_bytes())));
         for pattern in patterns.each() {
@@ -281,4 +287,10 @@ impl Sessions {
     pub(super) fn first_due(&self, now: Tick) -> Option<u32> {
         self.timers.first().filter(|(due, _)| *due <= now).map(|(_, number)| *number)
     }
+}
+
+/// What the index takes for the depth of a filter. [`FILTER_BYTES`] has one level and a wildcard.
+pub(super) fn level_bytes(patterns: &Patterns) -> usize {
+    let pattern = patterns.each()[0];
+    if has_wildcard(pattern) { tokens(pattern).skip(2).count() * LEVEL_BYTES } else { 0 }
 }

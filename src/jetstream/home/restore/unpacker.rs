@@ -299,7 +299,7 @@ fn take_record(
         return Err("a record of MQTT is too large".into());
     }
     // The budget hears of the sessions only when they are served.
-    if sessions.bytes() > budget.limit() / 4 * 3 {
+    if sessions.memory_bytes() > budget.limit() / 4 * 3 {
         return Err("its sessions need more memory than the server has".into());
     }
     if !context.store.has_room_for_consumer(of, bytes, 0) {
