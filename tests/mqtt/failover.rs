@@ -84,6 +84,38 @@ fn a_session_follows_its_client_and_outlasts_more_replicas_and_the_loss_of_its_s
 }
 
 #[test]
+fn acknowledgements_from_before_the_restore_of_a_volume_complete_no_new_message() {
+    // The subscriber's server has no JetStream, so that the majority does not need it while it is paused.
+    let far = 3;
+    let mut cluster = Cluster::start_with(&[1; 4], |number, settings| {
+        settings.top += "\nmqtt { listen: \"127.0.0.1:-1\", stream_replicas: 1 }";
+        settings.jetstream.take_if(|_| number == far);
+    });
+    Hello::persistent("s").connect(&cluster[0]).subscribe("a", 1);
+    let keeper = cluster.await_leader(STREAM);
+    let near = cluster.others(keeper)[0];
+    let (mut subscriber, mut publisher) =
+        (Hello::persistent("s").connect(&cluster[far]), Hello::clean("").connect(&cluster[near]));
+    let snapshot = cluster.snapshot(keeper);
+    cluster.restart(keeper);
+    publisher.publish(QOS1, "a", "old");
+    let old = subscriber.next_publish();
+    cluster.kill(keeper);
+    subscriber.ack(PUBACK, old.id);
+    subscriber.send(0xC0, b"");
+    subscriber.expect(0xD0);
+    cluster.pause(far);
+    cluster.restore(keeper, &snapshot);
+    cluster.restart(keeper);
+    publisher.publish(QOS1, "a", "new");
+    // The next leader takes the message for one that may have been sent.
+    cluster.restart(keeper);
+    cluster.resume(far);
+    assert_eq!(subscriber.farewell(), None);
+    assert!(Hello::persistent("s").connect(&cluster[near]).receive().ends_with(" a new"));
+}
+
+#[test]
 fn clean_sessions_connect_and_talk_without_a_majority_and_nothing_is_acknowledged() {
     let mut cluster = start_with("");
     Hello::persistent("s").connect(&cluster[0]).subscribe("a", 1);

@@ -82,6 +82,20 @@ fn qos_2_is_exactly_once_with_a_kill_after_each_step() {
     await_stored(&server, 1);
 }
 
+/// That is what a client does whose PUBREL was undone by the restore of a volume.
+#[test]
+fn another_message_under_an_unreleased_packet_id_is_new() {
+    let (_config, server) = start();
+    leave_subscribed(&server, Hello::persistent("s"), "+", 1);
+    for (topic, payload) in [("a", "old"), ("a", "old"), ("a", "new"), ("b", "new"), ("b", "new"), ("b", "last")] {
+        let mut publisher = Hello::persistent("p").connect(&server);
+        publisher.send_publish(QOS2, topic, 7, b"", payload);
+        publisher.expect_ack(PUBREC, 7);
+    }
+    let mut subscriber = Hello::persistent("s").connect(&server);
+    assert_eq!([(); 4].map(|()| subscriber.receive()), ["2 a old", "2 a new", "2 b new", "2 b last"]);
+}
+
 #[test]
 fn a_session_ends_by_a_clean_start_or_by_its_expiry() {
     let (_config, server) = start();

@@ -87,7 +87,9 @@ impl Local {
     pub(super) fn deliver_queued(&mut self, slot: ConnSlot, delivery: &Delivery, message: Option<&Publication>) {
         let (client, packet_id) = (self.mqtt.client(slot), queue_packet_id(delivery.number));
         let Some(session) = &mut client.session else { return };
-        session.next = session.next.max(delivery.number + 1);
+        if delivery.number >= session.next {
+            (session.next, session.stamp) = (delivery.number + 1, delivery.stamp);
+        }
         let Some(message) = message else {
             client.window.expect(packet_id, AckKind::Pubcomp);
             return self.write_ack(slot, Ack::new(AckKind::Pubrel, packet_id, None));

@@ -125,8 +125,9 @@ struct Session {
     store: u64,
     /// In that store.
     number: u32,
-    /// Of the next message of its queue.
+    /// Of the next message of its queue, and the stamp of the one before.
     next: u64,
+    stamp: u32,
 }
 
 /// What a client has waiting in its link.

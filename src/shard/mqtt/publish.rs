@@ -19,7 +19,7 @@ use crate::shard::slots::ConnSlot;
 use crate::wire::errors::Violation;
 use crate::wire::message::{Message, Tail, push_size};
 use crate::wire::mqtt::control::Will;
-use crate::wire::mqtt::link::{Action, Publication};
+use crate::wire::mqtt::link::{Action, Publication, fingerprint};
 use crate::wire::mqtt::properties::{MARK_BYTES, Properties};
 use crate::wire::mqtt::publish::{Ack, AckKind, Head};
 use crate::wire::mqtt::{Reason, Version, sparkplug, topic};
@@ -106,7 +106,7 @@ impl MqttHandler<'_> {
         &mut self,
         io: &mut I,
         slot: ConnSlot,
-        (&Head { qos, retain, packet_id, .. }, properties): (&Head<'_>, &Properties<'_>),
+        (&Head { qos, retain, packet_id, topic, .. }, properties): (&Head<'_>, &Properties<'_>),
         parts: Parts<'_>,
         buffer: &mut Vec<u8>,
     ) -> Result<(), Reason> {
@@ -141,7 +141,9 @@ impl MqttHandler<'_> {
             if is_birth {
                 self.shard.local.retain_certificate(slot, parts);
             }
-            self.shard.local.enqueue(slot, Entry::publish(parts.to_publication(packet_id)));
+            let mut entry = Entry::publish(parts.to_publication(packet_id));
+            entry.operation.fingerprint = if qos == 2 { fingerprint(topic, parts.payload) } else { 0 };
+            self.shard.local.enqueue(slot, entry);
         } else if let Some(ack) = Ack::of_publish(qos, packet_id, admitted.err()) {
             self.shard.local.enqueue(slot, Entry::local(Then::Ack(ack)));
         }

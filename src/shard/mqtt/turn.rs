@@ -282,6 +282,7 @@ impl Local {
                 session: it.number,
                 next: it.next,
                 open_max,
+                stamp: it.stamp,
             }));
             self.fetch_again(slot);
         }

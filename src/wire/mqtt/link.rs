@@ -60,6 +60,11 @@ pub(crate) fn hash(name: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(name)
 }
 
+/// Tells a message that is sent again from another one with its packet id. A mapping may give it another subject each time.
+pub(crate) fn fingerprint(topic: &[u8], payload: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(payload, hash(topic))
+}
+
 /// The packet id of the message with this number in its queue.
 pub(crate) fn queue_packet_id(number: u64) -> u16 {
     1 + (number % u64::from(QUEUE_IDS)) as u16
@@ -124,6 +129,9 @@ pub(crate) struct Attachment {
     /// The store has answered the completion of all but so many.
     #[prost(uint64, tag = 4)]
     pub(crate) open_max: u64,
+    /// The [stamp](Delivery::stamp) of the last of them.
+    #[prost(fixed32, tag = 5)]
+    pub(crate) stamp: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -138,6 +146,9 @@ pub(crate) struct Operation {
     pub(crate) session: u32,
     #[prost(oneof = "Action", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub(crate) action: Option<Action>,
+    /// Of a publish at QoS 2: its [`fingerprint`].
+    #[prost(fixed64, tag = 14)]
+    pub(crate) fingerprint: u64,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -332,7 +343,7 @@ impl From<Outcome> for Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub(crate) enum Outcome {
     Done = 0,
-    /// The session has published under this packet id, and not released it.
+    /// The session has published this message under this packet id, and not released it.
     Duplicate = 1,
     /// The session has no such packet id to release.
     NotFound = 2,
@@ -359,6 +370,9 @@ pub(crate) struct Delivery {
     pub(crate) qos: u32,
     #[prost(bool, tag = 5)]
     pub(crate) is_duplicate: bool,
+    /// Tells the message from another that gets its number after a volume is restored.
+    #[prost(fixed32, tag = 6)]
+    pub(crate) stamp: u32,
 }
 
 /// What a [`Fetch`] has found.

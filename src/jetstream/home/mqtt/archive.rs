@@ -17,7 +17,7 @@ use foldhash::fast::RandomState;
 use prost::Message;
 use roaring::RoaringTreemap;
 
-use super::records::{Key, Progress, Receivers, SessionRecord};
+use super::records::{Key, Progress, Receivers, SessionRecord, Unreleased};
 use super::sessions::level_bytes;
 use crate::base::clock::Time;
 use crate::base::subject::is_valid_literal;
@@ -71,10 +71,11 @@ pub(in crate::jetstream::home) fn add_reply(archive: &mut ArchiveWriter, reply: 
 }
 
 /// The value for a message that waits for its PUBREL.
-pub(super) fn held(subject: Bytes, payload: Bytes, retain: bool) -> Publication {
+pub(super) fn held(subject: Bytes, payload: Bytes, retain: bool) -> Unreleased {
     let mut headers = Vec::new();
     Properties::default().put_headers(&mut headers, 2, retain);
-    Publication { subject, headers: headers.into(), payload, ..Publication::default() }
+    let message = Publication { subject, headers: headers.into(), payload, ..Publication::default() };
+    Unreleased { fingerprint: 0, held: Some(Box::new(message)) }
 }
 
 impl Arrival {
@@ -127,12 +128,13 @@ impl Arrival {
                 self.level_bytes += if filter.qos > 0 { level_bytes(&patterns) } else { 0 };
                 filter.encode_to_vec()
             }
-            Key::Unreleased(..) if value.is_empty() => Vec::new(),
-            Key::Unreleased(..) => {
-                let Publication { subject, headers, payload, .. } = decode(value)?;
-                check(is_valid_literal(&subject))?;
-                held(subject, payload, Marks::of(&headers).retain).encode_to_vec()
-            }
+            Key::Unreleased(..) => match decode(value)? {
+                Unreleased { held: Some(message), .. } => {
+                    check(is_valid_literal(&message.subject))?;
+                    held(message.subject, message.payload, Marks::of(&message.headers).retain).encode_to_vec()
+                }
+                published => published.encode_to_vec(),
+            },
             Key::Receivers(seq) => {
                 let receivers: Receivers = decode(value)?;
                 check(seq > 0)?;

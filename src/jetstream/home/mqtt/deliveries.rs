@@ -77,7 +77,9 @@ impl Work<'_, '_> {
                 );
                 continue;
             }
-            round.frame.deliveries.push(Delivery { cid, number: nth, message, qos: queued.qos.into(), is_duplicate });
+            let (qos, stamp) =
+                (queued.qos.into(), self.store.sessions.stamp_of(number, nth).expect("it is in the queue"));
+            round.frame.deliveries.push(Delivery { cid, number: nth, message, qos, is_duplicate, stamp });
             round.frame_bytes += size_of::<Delivery>();
             if round.is_frame_full() {
                 self.send_frame(link);
@@ -135,9 +137,12 @@ impl Work<'_, '_> {
     pub(super) fn take_answer(&mut self, number: u32, packet_id: u32, state: State) -> Outcome {
         let sessions = &mut self.store.sessions;
         let session = sessions.get_mut(number).expect("the caller has found it");
-        let Some(nth) = session.queue.answer(packet_id, state) else { return Outcome::Done };
-        if state == State::Received && session.is_attached {
-            self.store.links.activate(session.owner.0).expect("it is attached").release(session.owner.1, nth);
+        // Without an attachment nothing shows that the connection means this message. The next one is sent it again.
+        let answered = session.is_attached.then(|| session.queue.answer(packet_id, state)).flatten();
+        let (Some(nth), (link, cid)) = (answered, session.owner) else { return Outcome::Done };
+        if state == State::Received {
+            let stamp = sessions.stamp_of(number, nth).expect("it is in the queue");
+            self.store.links.activate(link).expect("it is attached").release(cid, nth, stamp);
         }
         sessions.advance(number);
         self.store.wake(number);

@@ -71,8 +71,8 @@ impl Round {
     }
 
     /// Has a connection send a PUBREL.
-    pub(super) fn release(&mut self, cid: u64, number: u64) {
-        self.frame.deliveries.push(Delivery { cid, number, ..Delivery::default() });
+    pub(super) fn release(&mut self, cid: u64, number: u64, stamp: u32) {
+        self.frame.deliveries.push(Delivery { cid, number, stamp, ..Delivery::default() });
         self.frame_bytes += size_of::<Delivery>();
     }
 }
@@ -136,9 +136,10 @@ impl SessionStore {
         round.operations.extend(frame.operations);
         link.record.exceptions.retain(|number, _| *number >= frame.oldest);
         self.links.activate(frame.link);
-        for Attachment { cid, session, next, open_max } in frame.attachments {
+        for Attachment { cid, session, next, open_max, stamp } in frame.attachments {
             let own = self.sessions.get(session).filter(|it| it.owner == (frame.link, cid) && it.is_connected);
-            if own.is_some_and(|it| it.queue.agrees_with(next, open_max)) {
+            let last = next.checked_sub(1).and_then(|nth| self.sessions.stamp_of(session, nth));
+            if own.is_some_and(|it| it.queue.agrees_with(next, open_max)) && last.is_none_or(|last| last == stamp) {
                 self.attach(session, next);
             } else {
                 self.displace((frame.link, cid));
@@ -151,8 +152,10 @@ impl SessionStore {
         let session = self.sessions.get_mut(number).expect("the caller has found it");
         let (link, cid) = session.owner;
         let round = self.links.activate(link).expect("its link has spoken");
-        session.queue.attach(next).into_iter().for_each(|received| round.release(cid, received));
         session.is_attached = true;
+        for nth in session.queue.attach(next) {
+            round.release(cid, nth, self.sessions.stamp_of(number, nth).expect("it is in the queue"));
+        }
         self.wake(number);
     }
 

@@ -5,7 +5,7 @@ use prost::Message;
 use super::Work;
 use super::links::SILENCE_NS;
 use super::queue::{Queue, State};
-use super::records::{Key, SessionRecord};
+use super::records::{Key, SessionRecord, Unreleased};
 use super::retained::Fetching;
 use super::sessions::Session;
 use crate::wire::mqtt::link::{
@@ -49,7 +49,7 @@ impl Work<'_, '_> {
     }
 
     fn carry_out(&mut self, link: u64, operation: &Operation) -> Result<Answer, Later> {
-        let Operation { number, cid, session, ref action } = *operation;
+        let Operation { number, cid, session, ref action, .. } = *operation;
         let is_owner = self.store.sessions.get(session).is_some_and(|it| it.owner == (link, cid));
         let outcome = match action {
             Some(Action::Connect(connect)) => return self.connect((link, cid), number, connect),
@@ -70,11 +70,8 @@ impl Work<'_, '_> {
             Some(Action::Change(change)) => self.change_filters(session, change),
             Some(Action::Release(packet_id)) => self.release(Key::Unreleased(session, *packet_id as u16)),
             Some(Action::Claim(packet_id)) => {
-                let held = self.read::<Publication>(Key::Unreleased(session, *packet_id as u16));
-                return Ok(Answer {
-                    held: held.filter(|it| !it.subject.is_empty()).map(Box::new),
-                    ..Answer::default()
-                });
+                let record = self.read::<Unreleased>(Key::Unreleased(session, *packet_id as u16));
+                return Ok(Answer { held: record.and_then(|it| it.held), ..Answer::default() });
             }
             Some(Action::Received(packet_id)) => self.take_answer(session, *packet_id, State::Received),
             Some(Action::Completed(packet_id)) => self.take_answer(session, *packet_id, State::Completed),
@@ -105,7 +102,8 @@ impl Work<'_, '_> {
 
     fn held_ids_of(&self, number: u32) -> Vec<u32> {
         let prefix = Key::unreleased_of(number);
-        let held = self.notes.under(&self.context.store, self.of, &prefix).filter(|(_, value)| !value.is_empty());
+        let is_held = |value: &[u8]| Unreleased::decode(value).is_ok_and(|it| it.held.is_some());
+        let held = self.notes.under(&self.context.store, self.of, &prefix).filter(|(_, value)| is_held(value));
         held.filter_map(|(id, _)| Some(u16::from_be_bytes(id.try_into().ok()?).into())).collect()
     }
 

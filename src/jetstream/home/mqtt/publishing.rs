@@ -8,7 +8,7 @@ use prost::Message;
 use super::Work;
 use super::links::Link;
 use super::operations::Later;
-use super::records::Key;
+use super::records::{Key, Unreleased};
 use super::retained::RETAINED_PREFIX;
 use crate::base::subject::is_valid_literal;
 use crate::jetstream::api::answers::publish_failure;
@@ -75,9 +75,10 @@ impl Work<'_, '_> {
         if qos > 0 && operation.session != 0 && !is_owner {
             return Ok(self.note_exception(link, number, Outcome::Displaced));
         }
-        // A message that is held has not been published, so this one takes its place.
-        let former = has_id.then(|| self.read::<Publication>(unreleased)).flatten();
-        if former.as_ref().is_some_and(|held| held.subject.is_empty()) {
+        // This one takes the place of a message that is held, and of another whose release a restore has undone.
+        let published = Unreleased { fingerprint: operation.fingerprint, held: None };
+        let former = has_id.then(|| self.read::<Unreleased>(unreleased)).flatten();
+        if former.as_ref() == Some(&published) {
             return Ok(self.note_exception(link, number, Outcome::Duplicate));
         }
         // A client that releases nothing must not fill memory or disk.
@@ -87,7 +88,7 @@ impl Work<'_, '_> {
         let record = &mut self.link(link).record;
         record.exceptions.remove(&number);
         let done = std::mem::replace(&mut record.done, number);
-        let records = [(Key::Link(link), record.encode_to_vec()), (unreleased, Vec::new())];
+        let records = [(Key::Link(link), record.encode_to_vec()), (unreleased, published.encode_to_vec())];
         record.done = done;
         let records = &records[..1 + usize::from(has_id)];
         let answer = self.store_publication(publication, from, records)?;
@@ -127,6 +128,7 @@ impl Work<'_, '_> {
             records.iter().filter(|_| is_queued || records.len() > 1).map(|(key, value)| (key.encode(), value.clone()));
         if is_stored {
             let seq = self.context.draft(self.of).last_seq() + 1;
+            audience.receivers.stamp = self.context.now.time() as u32;
             let records =
                 Vec::from_iter(records.chain([(Key::Receivers(seq).encode(), audience.receivers.encode_to_vec())]));
             let values =

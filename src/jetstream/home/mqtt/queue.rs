@@ -72,6 +72,11 @@ impl Queue {
         self.entries.iter().map(|entry| entry.seq)
     }
 
+    /// Where the stream has the message with this number, while that is in the queue.
+    pub(super) fn seq_of(&self, number: u64) -> Option<u64> {
+        self.entries.get(number.checked_sub(self.floor)? as usize).map(|entry| entry.seq)
+    }
+
     /// Whether a connection can have got the messages below this number, and have no more open. If not, a volume was restored under it.
     pub(super) fn agrees_with(&self, next: u64, open_max: u64) -> bool {
         let sent = next.saturating_sub(self.floor) as usize;

@@ -18,8 +18,7 @@ pub(super) enum Key<'a> {
     Progress(u32),
     /// With `f` and its text: a [`Filter`](crate::wire::mqtt::link::Filter) without that.
     Filter(u32, &'a str),
-    /// With `p` and a packet id, without a value: the session has published at QoS 2, and not released that. With a
-    /// [`Publication`]: nats-server has held that until its release.
+    /// With `p` and a packet id: what the session has published at QoS 2, and left [`Unreleased`].
     Unreleased(u32, u16),
     /// `t` and the number of a message: its [`Receivers`]. These come behind the sessions, and in the order of the queues.
     Receivers(u64),
@@ -130,12 +129,25 @@ pub(super) struct Progress {
 }
 
 #[derive(Clone, PartialEq, Message)]
+pub(super) struct Unreleased {
+    /// The [`fingerprint`](crate::wire::mqtt::link::fingerprint) of the message.
+    #[prost(fixed64, tag = 1)]
+    pub(super) fingerprint: u64,
+    /// Or the message itself, if nats-server has held it until its release.
+    #[prost(message, optional, boxed, tag = 2)]
+    pub(super) held: Option<Box<Publication>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct Receivers {
     /// Sessions, by the QoS at which they get the message.
     #[prost(uint32, repeated, tag = 1)]
     pub(super) at_least_once: Vec<u32>,
     #[prost(uint32, repeated, tag = 2)]
     pub(super) exactly_once: Vec<u32>,
+    /// The low bits of the time at which it was queued: its [stamp](crate::wire::mqtt::link::Delivery::stamp).
+    #[prost(fixed32, tag = 3)]
+    pub(super) stamp: u32,
 }
 
 impl Receivers {

@@ -67,8 +67,8 @@ pub(super) struct Sessions {
     by_number: BTreeMap<u32, Session>,
     by_client_id: HashMap<Box<str>, u32, RandomState>,
     filters: Index<Target>,
-    /// For each message, in how many queues it is.
-    references: HashMap<u64, u32, RandomState>,
+    /// For each message, in how many queues it is, and its stamp.
+    references: HashMap<u64, (u32, u32), RandomState>,
     /// Messages that are in none any more.
     pub(super) unwanted: Vec<u64>,
     /// Sessions whose progress is not recorded.
@@ -234,10 +234,15 @@ impl Sessions {
         match receivers.each().filter(takes).count() {
             0 => self.unwanted.push(seq),
             count => {
-                self.references.insert(seq, count as u32);
+                self.references.insert(seq, (count as u32, receivers.stamp));
                 self.queued += count;
             }
         }
+    }
+
+    /// That of the `nth` message of a session, while it is in its queue.
+    pub(super) fn stamp_of(&self, session: u32, nth: u64) -> Option<u32> {
+        self.references.get(&self.get(session)?.queue.seq_of(nth)?).map(|(_, stamp)| *stamp)
     }
 
     /// Takes the completed messages from the front of a queue, and has its progress recorded.
@@ -250,7 +255,7 @@ impl Sessions {
 
     /// A message has left a queue.
     fn release(&mut self, seq: u64) {
-        let count = self.references.get_mut(&seq).expect("it was in a queue");
+        let (count, _) = self.references.get_mut(&seq).expect("it was in a queue");
         (*count, self.queued) = (*count - 1, self.queued - 1);
         if *count == 0 {
             self.references.remove(&seq);
