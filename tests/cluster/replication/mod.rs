@@ -21,6 +21,7 @@ mod memory;
 mod monitoring;
 mod placement;
 mod purposes;
+mod queue_clients;
 mod quorum;
 mod recovery;
 mod relocation;
