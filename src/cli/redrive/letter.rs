@@ -18,7 +18,7 @@ use crate::wire::dead_letters::HEADER_PREFIX;
 use crate::wire::headers::header_fields;
 
 /// Beginnings of the subjects of APIs, buckets and answers, on which a message is an order rather than a job.
-const RESERVED: [&str; 4] = ["$", "_INBOX.", "_LEAT.", "_STAN."];
+const RESERVED: [&str; 5] = ["$", "_GR_.", "_INBOX.", "_LEAT.", "_STAN."];
 
 pub(super) struct Letter(StoredMessage);
 
