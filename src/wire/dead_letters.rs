@@ -48,7 +48,7 @@ pub(crate) fn hops(headers: &[u8]) -> u32 {
 }
 
 /// What a worker has said with a termination, as the value of a header.
-pub(crate) fn detail(said: &[u8]) -> String {
+pub(crate) fn detail(said: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(&said[..said.len().min(4 * DETAIL_BYTES_MAX)]);
     let mut bytes = 0;
     let chars = text.chars().map(|it| if it.is_control() { ' ' } else { it });
@@ -56,7 +56,7 @@ pub(crate) fn detail(said: &[u8]) -> String {
         bytes += it.len_utf8();
         bytes <= DETAIL_BYTES_MAX
     });
-    kept.collect::<String>().trim().to_owned()
+    Some(kept.collect::<String>().trim().to_owned()).filter(|text| !text.is_empty())
 }
 
 /// The headers of a copy: `id` for duplicates, the `facts` behind [`HEADER_PREFIX`] unless they are empty, and the original's.
@@ -88,13 +88,13 @@ mod tests {
     fn the_original_can_neither_steer_the_target_nor_lie_about_itself() {
         let original =
             b"NATS/1.0\r\nNats-Rollup: all\r\nleat-dead-letter-Stream: X\r\nA: b\r\nLeat-Dead-Letter-Hops: 2\r\n\r\n";
-        let said = detail(b"no\r\nNats-Rollup: all");
+        let said = detail(b"no\r\nNats-Rollup: all").unwrap();
         let copy = headers("7", &[("Subject", b"s"), ("Empty", b""), ("Detail", said.as_bytes())], original);
         let expected = "NATS/1.0\r\nNats-Msg-Id: 7\r\nLeat-Dead-Letter-Subject: s\r\n\
                         Leat-Dead-Letter-Detail: no  Nats-Rollup: all\r\nLeat-Original-Nats-Rollup: all\r\nA: b\r\n\r\n";
         assert_eq!(String::from_utf8_lossy(&copy), expected);
         assert_eq!((hops(original), original_subject(&copy)), (2, Some(&b"s"[..])));
-        assert_eq!(detail("é".repeat(200).as_bytes()), "é".repeat(128));
+        assert_eq!(detail("é".repeat(200).as_bytes()), Some("é".repeat(128)));
         assert_eq!(read_answer_subject(&answer_subject(5, 9)), Some((5, 9)));
     }
 }

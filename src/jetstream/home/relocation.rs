@@ -109,10 +109,11 @@ impl Home {
         // A stream in memory has had no notes.
         let unnoted = entry.intake.sourcers.all_positions().filter(|_| entry.config.storage == StorageType::Memory);
         let positions = positions.chain(unnoted.map(|(key, position)| self.positions.for_replica(key, position)));
-        let others = [&self.mqtt.notes, &self.consumers.queues.movers.notes]
-            .into_iter()
-            .flat_map(|notes| notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value)));
-        let conversion = Some(schedules.chain(positions).chain(others).chain(entry.restoration_note()).collect());
+        let sessions =
+            self.mqtt.notes.of_stream(&context.store, of).map(|(name, value)| self.mqtt.notes.for_replica(name, value));
+        let details = self.consumers.queues.movers.details.for_replica(&context.store, of);
+        let notes = schedules.chain(positions).chain(sessions).chain(details);
+        let conversion = Some(notes.chain(entry.restoration_note()).collect());
         self.streams.assignments.get_mut(of).expect("it has an assignment").conversion = conversion;
         self.close(context, of);
         context.report(HomeReport::Leads { number: self.streams.assignments[of].number, is_leading: false });
@@ -131,7 +132,7 @@ impl Home {
     }
 
     fn drop_unreplicated_notes(&self, context: &mut Context<'_>, of: StreamId) {
-        [&self.schedule_notes, self.positions.notes(), &self.mqtt.notes, &self.consumers.queues.movers.notes]
+        [&self.schedule_notes, self.positions.notes(), &self.mqtt.notes, &self.consumers.queues.movers.details.notes]
             .iter()
             .for_each(|notes| notes.drop_unreplicated(context, of));
     }

@@ -14,6 +14,7 @@ use crate::jetstream::relay::Passed;
 use crate::shard::service::Source;
 use crate::storage::consumer::{Consumer, Reply};
 use crate::storage::store::ConsumerKey;
+use crate::wire::dead_letters;
 
 /// What a client says of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +151,9 @@ impl ConsumerHandler<'_> {
         if let (Verdict::Term(said), Reply::Done(_)) = (verdict, outcome)
             && context.store.consumer(key).is_some_and(|consumer| consumer.is_dead_letter(seq))
         {
-            self.consumers.queues.movers.note_detail(context, key, seq, said);
+            if let Some(detail) = dead_letters::detail(said) {
+                self.consumers.queues.movers.details.insert(context, key, seq, detail.as_bytes());
+            }
             self.consumers.queues.wake(key);
         }
         let is_removed = || context.store.stream(key.stream).is_some_and(|it| seq <= it.last_seq() && !it.is_live(seq));

@@ -3,7 +3,7 @@
 //! A consumer's *mover* works in rounds. It chooses some dead letters, waits until the records that say so are committed, reads and
 //! sends them, and waits for the answers. After a round with a failure it pauses, and goes on behind the last one, so that no
 //! letter holds up the others. Nothing of a mover is recorded: a new leader sends again what is left, and the target knows a copy
-//! by its id. What a worker has said with its termination is a [note](Notes) until then.
+//! by its id.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -11,12 +11,12 @@ use foldhash::fast::RandomState;
 use indexmap::IndexSet;
 use serde::Deserialize;
 
+use super::term_details::TermDetails;
 use super::{ConsumerEntry, Consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::config::queues::Cause;
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::home::notes::Notes;
 use crate::jetstream::home::table::Streams;
 use crate::jetstream::home::{Context, Timer, Timers};
 use crate::shard::service::{Interest, Letter, ServiceMessage, Subscription};
@@ -25,7 +25,6 @@ use crate::storage::log::{Message, Pending};
 use crate::storage::store::{ConsumerKey, Got, ReadError, Store};
 use crate::wire::dead_letters as wire;
 
-const NOTES: &[u8] = b"term:details";
 /// Of one round, which has at least one letter whatever its size.
 const ROUND_LETTERS_MAX: usize = 256;
 const ROUND_BYTES_MAX: usize = 1 << 20;
@@ -42,7 +41,7 @@ const WARNING_INTERVAL_NS: i64 = 60_000_000_000;
 const HOPS_MAX: u32 = 8;
 
 /// Those of one home.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct Movers {
     /// Of the consumers that have had a dead letter.
     all: HashMap<ConsumerKey, Mover, RandomState>,
@@ -50,7 +49,7 @@ pub(in crate::jetstream::home) struct Movers {
     woken: IndexSet<ConsumerKey, RandomState>,
     /// Those that wait for a commit or a read.
     waiting: BTreeSet<ConsumerKey>,
-    pub(in crate::jetstream::home) notes: Notes,
+    pub(in crate::jetstream::home) details: TermDetails,
 }
 
 #[derive(Debug)]
@@ -85,7 +84,7 @@ struct Failure {
 struct Work<'a, 'b> {
     context: &'a mut Context<'b>,
     timers: &'a mut Timers,
-    notes: &'a mut Notes,
+    details: &'a mut TermDetails,
     mover: &'a mut Mover,
     key: ConsumerKey,
     entry: &'a ConsumerEntry,
@@ -105,16 +104,9 @@ struct AnswerError {
     description: String,
 }
 
-impl Default for Movers {
-    fn default() -> Self {
-        let (all, by_token, woken, waiting) = Default::default();
-        Self { all, by_token, woken, waiting, notes: Notes::unwritten(NOTES) }
-    }
-}
-
 impl Movers {
     pub(super) fn open(store: &Store) -> Self {
-        Self { notes: Notes::open(store, NOTES), ..Self::default() }
+        Self { details: TermDetails::open(store), ..Self::default() }
     }
 
     pub(in crate::jetstream::home) fn wake(&mut self, key: ConsumerKey) {
@@ -137,22 +129,6 @@ impl Movers {
 
     pub(super) fn error(&self, key: ConsumerKey) -> Option<&str> {
         Some(&self.all.get(&key)?.failure.as_ref()?.error)
-    }
-
-    /// Keeps what a worker has `said` when it made a dead letter, if there is room.
-    pub(super) fn note_detail(&mut self, context: &mut Context<'_>, key: ConsumerKey, seq: u64, said: &[u8]) {
-        let detail = wire::detail(said);
-        if !detail.is_empty() && context.store.has_room_for_consumer(key.stream, detail.len(), 0) {
-            self.notes.write(context, key.stream, &note_name(key, seq), Some(detail.as_bytes()));
-        }
-    }
-
-    /// A consumer is deleted.
-    pub(super) fn delete_details(&self, context: &mut Context<'_>, key: ConsumerKey) {
-        let start = key.number.to_be_bytes();
-        if self.notes.under(&context.store, key.stream, &start).next().is_some() {
-            self.notes.delete_under(context, key.stream, &start);
-        }
     }
 
     /// A consumer is served here no longer, or has another target.
@@ -257,11 +233,11 @@ impl Consumers {
         timers: &'a mut Timers,
         key: ConsumerKey,
     ) -> Option<Work<'a, 'b>> {
-        let Movers { all, notes, .. } = &mut self.queues.movers;
+        let Movers { all, details, .. } = &mut self.queues.movers;
         let (mover, entry) = (all.get_mut(&key)?, self.entries.get(&key)?);
         let (account, target) =
             (&streams.get(key.stream)?.account_name, self.queues.settings.get(&key)?.dead_letter.as_ref()?);
-        Some(Work { context, timers, notes, mover, key, entry, account, target })
+        Some(Work { context, timers, details, mover, key, entry, account, target })
     }
 }
 
@@ -312,7 +288,7 @@ impl Work<'_, '_> {
     }
 
     fn begin_round(&mut self, interest: &mut dyn Interest) {
-        self.drop_stale_details();
+        self.details.remove_stale(self.context, self.key);
         let (key, from) = (self.key, self.mover.from);
         let letters = self.context.store.with_consumer(key, |consumer| {
             let ahead = consumer.dead_letters_from(from, ROUND_LETTERS_MAX);
@@ -352,7 +328,7 @@ impl Work<'_, '_> {
         if !self.context.store.consumer(key).is_some_and(|consumer| consumer.is_dead_letter(seq)) {
             return true;
         }
-        let detail = self.notes.get(&self.context.store, key.stream, &note_name(key, seq));
+        let detail = self.details.get(&self.context.store, key, seq);
         let detail = detail.filter(|_| letter.cause == Cause::Term).unwrap_or_default().to_vec();
         let mut copy = None;
         let got = self.context.store.get(key.stream, seq, |message| {
@@ -383,20 +359,7 @@ impl Work<'_, '_> {
         if self.context.store.with_consumer(self.key, |consumer| consumer.dead_letter_stored(seq)) == Some(true) {
             self.mover.stored += 1;
         }
-        let name = note_name(self.key, seq);
-        if self.notes.get(&self.context.store, self.key.stream, &name).is_some() {
-            self.notes.write(self.context, self.key.stream, &name, None);
-        }
-    }
-
-    /// Those of messages that limits have removed, which are the oldest, or that were acknowledged after all.
-    fn drop_stale_details(&mut self) {
-        let (key, start) = (self.key, self.key.number.to_be_bytes());
-        let Some(consumer) = self.context.store.consumer(key) else { return };
-        let names = self.notes.under(&self.context.store, key.stream, &start).map(|(name, _)| name);
-        let seqs = names.filter_map(|name| name.try_into().ok()).map(u64::from_be_bytes);
-        let stale = Vec::from_iter(seqs.take_while(|seq| !consumer.is_dead_letter(*seq)));
-        stale.into_iter().for_each(|seq| self.notes.write(self.context, key.stream, &note_name(key, seq), None));
+        self.details.remove(self.context, self.key, seq);
     }
 
     fn abandon(&mut self, seq: u64, why: &str) {
@@ -422,10 +385,6 @@ impl Work<'_, '_> {
         }
         (failure.error, failure.seq, self.mover.has_round_failed) = (error, seq, true);
     }
-}
-
-fn note_name(key: ConsumerKey, seq: u64) -> Vec<u8> {
-    [&key.number.to_be_bytes()[..], &seq.to_be_bytes()].concat()
 }
 
 /// `None` if the message has made too many hops.

@@ -17,6 +17,7 @@ pub(super) mod resets;
 pub(super) mod shared_pulls;
 pub(super) mod start;
 pub(super) mod tenures;
+mod term_details;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -827,7 +828,7 @@ impl ConsumerHandler<'_> {
         self.note_definition(context, key, false);
         let entry = self.forget_consumer(context, key).expect("the caller has found the consumer");
         let (pending, requests) = context.delete_consumer(key);
-        self.consumers.queues.movers.delete_details(context, key);
+        self.consumers.queues.movers.details.remove_stale(context, key);
         self.announce_deletion(context, key, &entry, requests.iter().map(|request| request.0), pending)
     }
 
