@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::config::AckPolicy;
 use super::event::{Event, TerminatedBy};
-use super::ledger::{EntryIndex, PendingAck};
+use super::ledger::PendingAck;
 use super::redelivery::Delay;
 use super::state::{Consumer, Pair};
 use crate::base::clock::{Clock, Tick};
@@ -51,7 +51,7 @@ impl Consumer {
         if !self.was_delivered(seq) {
             return Reply::Ignored;
         }
-        let Some(place) = self.find_under_way(seq) else { return Reply::Known };
+        let Some(place) = self.ledger.find_under_way(seq) else { return Reply::Known };
         let touched = touched(self.ledger.get(place));
         self.clear_delay(seq);
         if delay_ns > 0 {
@@ -70,16 +70,12 @@ impl Consumer {
         if !self.was_delivered(seq) {
             return Reply::Ignored;
         }
-        let Some(place) = self.find_under_way(seq) else { return Reply::Known };
+        let Some(place) = self.ledger.find_under_way(seq) else { return Reply::Known };
         let touched = touched(self.ledger.get(place));
         let owner = self.ledger.get(place).owner;
         self.clear_delay(seq);
         self.ledger.wait(place, now + self.wait_ns(owner, touched.deliveries));
         Reply::Done(touched)
-    }
-
-    pub(super) fn find_under_way(&self, seq: u64) -> Option<EntryIndex> {
-        self.ledger.find(seq).filter(|place| self.ledger.get(*place).is_under_way())
     }
 
     /// Whether a message is to come again at once because of a NAK.
@@ -104,7 +100,7 @@ impl Consumer {
 
     /// Nanoseconds since the last delivery of a message that is to be acknowledged, or since the last word of it.
     pub(crate) fn open_for(&self, now: Tick, seq: u64) -> Option<i64> {
-        let entry = self.ledger.get(self.find_under_way(seq)?);
+        let entry = self.ledger.get(self.ledger.find_under_way(seq)?);
         let delay = self.redelivery.delays.get(&seq).map(|delay| delay.duration_ns);
         let wait = delay.unwrap_or_else(|| self.wait_ns(entry.owner, entry.deliveries));
         (!entry.is_queued()).then(|| (now - entry.deadline).saturating_add(wait))

@@ -9,7 +9,7 @@ use roaring::RoaringTreemap;
 
 use super::ack::{Reply, touched};
 use super::event::Event;
-use super::ledger::{EntryIndex, PendingAck};
+use super::ledger::{EntryIndex, Ledger, PendingAck};
 use super::state::Consumer;
 use crate::config::queues::{Cause, Causes};
 
@@ -32,7 +32,29 @@ pub(crate) struct DeadLetter {
     pub(crate) deliveries: u32,
 }
 
+/// A look at the dead letters of a consumer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DeadLetterView<'a> {
+    own: &'a DeadLetters,
+    exhausted: &'a RoaringTreemap,
+    ledger: &'a Ledger,
+    max_deliver: u32,
+}
+
 impl DeadLetters {
+    /// Returns the dead letters that have another cause.
+    pub(super) fn set_causes(&mut self, on: Causes, exhausted: &RoaringTreemap) -> Vec<u64> {
+        if std::mem::replace(&mut self.on, on) != on {
+            self.earlier = if on.contains(Cause::MaxDeliver) { exhausted.clone() } else { RoaringTreemap::new() };
+        }
+        self.causes.iter().filter(|(_, cause)| !on.contains(**cause)).map(|(seq, _)| *seq).collect()
+    }
+
+    /// Takes the deadlines from those that records or an archive have named.
+    pub(super) fn open(&mut self, ledger: &mut Ledger) {
+        self.causes.retain(|seq, _| ledger.find(*seq).map(|place| ledger.bury(place)).is_some());
+    }
+
     pub(super) fn clear(&mut self) {
         *self = Self { on: self.on, ..Self::default() };
     }
@@ -42,60 +64,58 @@ impl DeadLetters {
     }
 }
 
-impl Consumer {
-    /// Makes dead letters for these causes from now on. Those with another one are given up, and so stay in a queue.
-    /// Not recorded: it is said again after each opening.
-    pub(crate) fn make_dead_letters(&mut self, on: Causes) {
-        let DeadLetters { causes, .. } = &self.dead_letters;
-        let unwanted = Vec::from_iter(causes.iter().filter(|(_, cause)| !on.contains(**cause)).map(|(seq, _)| *seq));
-        unwanted.into_iter().for_each(|seq| self.abandon_dead_letter(seq));
-        if std::mem::replace(&mut self.dead_letters.on, on) != on {
-            let exhausted = on.contains(Cause::MaxDeliver).then(|| self.redelivery.exhausted.clone());
-            self.dead_letters.earlier = exhausted.unwrap_or_default();
-        }
+impl DeadLetterView<'_> {
+    /// Whether there are any, or may be.
+    pub(crate) fn is_in_use(self) -> bool {
+        self.own.on != Causes::default() || !self.own.causes.is_empty()
     }
 
-    pub(crate) fn has_to_do_with_dead_letters(&self) -> bool {
-        self.dead_letters.on != Causes::default() || !self.dead_letters.causes.is_empty()
+    pub(crate) fn count(self) -> u64 {
+        self.own.causes.len() as u64 + self.own.earlier.intersection_len(self.exhausted)
     }
 
-    pub(crate) fn dead_letter_count(&self) -> u64 {
-        self.dead_letters.causes.len() as u64 + self.dead_letters.earlier.intersection_len(&self.redelivery.exhausted)
+    pub(crate) fn contains(self, seq: u64) -> bool {
+        self.own.causes.contains_key(&seq) || self.own.earlier.contains(seq) && self.exhausted.contains(seq)
     }
 
-    pub(crate) fn is_dead_letter(&self, seq: u64) -> bool {
-        self.dead_letters.causes.contains_key(&seq)
-            || self.dead_letters.earlier.contains(seq) && self.redelivery.exhausted.contains(seq)
-    }
-
-    /// The first `count` dead letters from a sequence number on.
-    pub(crate) fn dead_letters_from(&mut self, from: u64, count: usize) -> Vec<DeadLetter> {
-        let DeadLetters { causes, earlier, .. } = &mut self.dead_letters;
-        *earlier &= &self.redelivery.exhausted;
-        let deliveries = self.config.max_deliver.map_or(1, u32::from);
-        let passed = from.checked_sub(1).map_or(0, |last| earlier.rank(last));
-        let earlier = (passed..).map_while(|rank| earlier.select(rank)).take(count);
-        let held = causes.range(from..).take(count).map(|(&seq, &cause)| {
+    /// The first `count` from a sequence number on.
+    pub(crate) fn first_from(self, from: u64, count: usize) -> Vec<DeadLetter> {
+        let mut earlier = &self.own.earlier & self.exhausted;
+        earlier.remove_range(..from);
+        let earlier = earlier.iter().take(count);
+        let earlier = earlier.map(|seq| DeadLetter { seq, cause: Cause::MaxDeliver, deliveries: self.max_deliver });
+        let held = self.own.causes.range(from..).take(count).map(|(&seq, &cause)| {
             let place = self.ledger.find(seq).expect("the ledger has each dead letter");
             DeadLetter { seq, cause, deliveries: self.ledger.get(place).deliveries }
         });
-        let mut letters =
-            Vec::from_iter(earlier.map(|seq| DeadLetter { seq, cause: Cause::MaxDeliver, deliveries }).chain(held));
+        let mut letters = Vec::from_iter(earlier.chain(held));
         letters.sort_unstable_by_key(|letter| letter.seq);
         letters.truncate(count);
         letters
     }
+}
+
+impl Consumer {
+    pub(crate) fn dead_letters(&self) -> DeadLetterView<'_> {
+        let max_deliver = self.config.max_deliver.map_or(1, u32::from);
+        DeadLetterView {
+            own: &self.dead_letters,
+            exhausted: &self.redelivery.exhausted,
+            ledger: &self.ledger,
+            max_deliver,
+        }
+    }
 
     /// The copy of a dead letter is committed, which acknowledges it. Returns whether it still was one.
     pub(crate) fn dead_letter_stored(&mut self, seq: u64) -> bool {
-        self.is_dead_letter(seq) && self.ack_one(seq) != Reply::Ignored
+        self.dead_letters().contains(seq) && self.ack_one(seq) != Reply::Ignored
     }
 
-    /// No copy can be made of a dead letter. It is given up, and so not acknowledged.
+    /// No copy is made of a dead letter. It is given up, and so stays in a queue.
     pub(crate) fn abandon_dead_letter(&mut self, seq: u64) {
         self.dead_letters.earlier.remove(seq);
         if let Some(place) = self.ledger.find(seq).filter(|place| self.ledger.get(*place).is_dead()) {
-            self.give_up_silently(place);
+            self.give_up(place);
             self.raise_floor();
         }
     }
@@ -112,7 +132,7 @@ impl Consumer {
 
     /// What a termination does in the place of an acknowledgement, if that would lose a dead letter.
     pub(super) fn terminate_to_dead_letter(&mut self, seq: u64) -> Option<Reply> {
-        if self.is_dead_letter(seq) {
+        if self.dead_letters().contains(seq) {
             return Some(Reply::Known);
         }
         if !self.dead_letters.on.contains(Cause::Term) {
@@ -130,17 +150,11 @@ impl Consumer {
 
     fn bury(&mut self, place: EntryIndex, cause: Cause) {
         let seq = self.ledger.get(place).seq;
-        self.disown(place);
+        self.members.disown(self.ledger.get_mut(place));
         self.ledger.bury(place);
         self.keys.iter_mut().for_each(|keys| keys.unparked(seq));
         self.redelivery.delays.remove(&seq);
         self.dead_letters.causes.insert(seq, cause);
         self.changes.delay_changed(seq);
-    }
-
-    /// Takes the deadlines from the dead letters that records or an archive have named.
-    pub(super) fn open_dead_letters(&mut self) {
-        let ledger = &mut self.ledger;
-        self.dead_letters.causes.retain(|seq, _| ledger.find(*seq).map(|place| ledger.bury(place)).is_some());
     }
 }

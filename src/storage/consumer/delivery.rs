@@ -397,7 +397,7 @@ impl Consumer {
     }
 
     pub(super) fn choose_taker_new(&mut self) -> Option<Target> {
-        let (undelivered, unacknowledged) = (self.undelivered(), self.unacknowledged());
+        let (undelivered, unacknowledged) = (self.undelivered(), self.ledger.unparked());
         if let Some(requests) = &mut self.requests {
             requests.pass_over(self.config.pins, undelivered, unacknowledged, &mut self.events);
         }
@@ -418,27 +418,17 @@ impl Consumer {
 
     fn taker_request(&self) -> Option<Target> {
         let requests = self.requests.as_ref()?;
-        requests.choose(self.config.pins, self.undelivered(), self.unacknowledged()).map(Target::Request)
+        requests.choose(self.config.pins, self.undelivered(), self.ledger.unparked()).map(Target::Request)
     }
 
     /// Its number may stay in the queue, which passes over such.
     pub(super) fn give_up(&mut self, place: usize) {
-        let PendingAck { seq, consumer_seq, deliveries, .. } = *self.ledger.get(place);
-        self.give_up_silently(place);
-        self.events.push(Event::MaxDeliveries { seq, consumer_seq, deliveries });
-    }
-
-    pub(super) fn give_up_silently(&mut self, place: usize) {
         let entry = self.ledger.remove(place);
         self.account_removed(&entry);
         self.redelivery.exhausted.insert(entry.seq);
         self.changes.exhausted(entry.seq);
-    }
-
-    /// No member holds a message any more.
-    pub(super) fn disown(&mut self, place: usize) {
-        let owner = std::mem::replace(&mut self.ledger.get_mut(place).owner, NOBODY);
-        self.give_back(owner);
+        let PendingAck { seq, consumer_seq, deliveries, .. } = entry;
+        self.events.push(Event::MaxDeliveries { seq, consumer_seq, deliveries });
     }
 
     pub(super) fn hold(&mut self, owner: u16) {

@@ -19,9 +19,10 @@ use foldhash::fast::RandomState;
 
 use super::delivery::Want;
 use super::ledger::{EntryIndex, Ledger, NEVER, NOBODY, PendingAck};
+use super::recipients::members::Members;
 use super::state::Consumer;
 use crate::base::subject::tokens;
-use crate::config::queues::OrderBy;
+use crate::config::queues::{OrderBy, QueueSettings};
 use crate::storage::log::Message;
 use crate::wire::headers::header_value;
 
@@ -129,6 +130,25 @@ impl Keys {
         false
     }
 
+    /// Lets the successors of the messages that have left the ledger follow.
+    pub(super) fn release_freed(&mut self, ledger: &mut Ledger) {
+        while let Some(hash) = self.freed.pop() {
+            self.advance(hash, ledger).into_iter().for_each(|place| self.release(ledger, place));
+        }
+        self.tidy(ledger);
+    }
+
+    /// A message has become a head. One that was under way when the order was set goes on with its wait.
+    fn release(&mut self, ledger: &mut Ledger, place: EntryIndex) {
+        match *ledger.get(place) {
+            entry if !entry.is_parked() => {}
+            PendingAck { seq, deliveries: 0, .. } | PendingAck { seq, deadline: NEVER, .. } => {
+                _ = self.ready.insert(seq)
+            }
+            PendingAck { deadline, .. } => ledger.wait(place, deadline),
+        }
+    }
+
     /// Gives a key whose head has gone its next one, and returns that.
     fn advance(&mut self, hash: u64, ledger: &Ledger) -> Option<EntryIndex> {
         let hash_map::Entry::Occupied(mut busy) = self.busy.entry(hash) else { unreachable!("a freed key is busy") };
@@ -192,13 +212,23 @@ fn key_of<'a>(order_by: &OrderBy, message: &Message<'a>) -> Cow<'a, [u8]> {
     }
 }
 
+/// Takes a message from whoever has it, until its key is free. A dead letter waits as it is.
+fn park(ledger: &mut Ledger, members: &mut Members, place: EntryIndex) {
+    if !ledger.get(place).is_dead() {
+        members.disown(ledger.get_mut(place));
+        ledger.park(place);
+    }
+}
+
 impl Consumer {
-    /// Orders by these keys from now on, also the messages that it holds. Not recorded: it is said again after each opening.
-    pub(crate) fn order_by(&mut self, order_by: Option<&OrderBy>) {
-        if self.keys.as_ref().map(|keys| &keys.order_by) != order_by {
-            self.keys = order_by.map(|order_by| Box::new(Keys::new(order_by.clone())));
+    /// Puts these into force, also for the messages that it holds. Not recorded: they are set again after each opening.
+    pub(crate) fn set_queue_settings(&mut self, settings: &QueueSettings) {
+        if self.keys.as_ref().map(|keys| &keys.order_by) != settings.order_by.as_ref() {
+            self.keys = settings.order_by.clone().map(|order_by| Box::new(Keys::new(order_by)));
             self.forget_keys();
         }
+        let unwanted = self.dead_letters.set_causes(settings.causes(), &self.redelivery.exhausted);
+        unwanted.into_iter().for_each(|seq| self.abandon_dead_letter(seq));
     }
 
     #[inline]
@@ -206,45 +236,33 @@ impl Consumer {
         self.keys.is_some()
     }
 
-    /// Whether it takes no new messages because so many are parked.
-    pub(crate) fn has_parked_all_it_may(&self) -> bool {
-        self.ledger.parked() >= PARKED_MAX
-    }
-
     /// The key with the oldest head that others wait for. At the limit, the one that is most to blame for that.
     pub(crate) fn blocked_key(&self) -> Option<BlockedKey<'_>> {
         let keys = self.keys.as_ref()?;
         let chains = keys.heads.iter().filter_map(|(head, hash)| Some((*head, keys.busy[hash].as_deref()?)));
         let chains = chains.filter(|(_, chain)| chain.seqs.back().is_some_and(|seq| self.ledger.find(*seq).is_some()));
-        let weight = |chain: &Chain| if self.has_parked_all_it_may() { chain.seqs.len() } else { 0 };
+        let weight = |chain: &Chain| if self.ledger.parked() >= PARKED_MAX { chain.seqs.len() } else { 0 };
         let (head, chain) = chains.max_by_key(|(head, chain)| (weight(chain), Reverse(*head)))?;
         Some(BlockedKey { name: &chain.name, head, waiting: chain.seqs.len().min(self.ledger.parked()) })
     }
 
     /// Begins again to learn the keys. Without an order, what is parked goes on.
     pub(super) fn forget_keys(&mut self) {
-        let seqs = |wanted: fn(&PendingAck) -> bool| {
-            Vec::from_iter(self.ledger.iter().filter(|it| wanted(it)).map(|it| it.seq))
-        };
-        match &mut self.keys {
-            Some(keys) => {
-                **keys = Keys::new(keys.order_by.clone());
-                for seq in seqs(|entry| entry.deliveries == 0) {
-                    self.ledger.find(seq).into_iter().for_each(|place| self.park(place));
-                }
-            }
-            None => {
-                for seq in seqs(PendingAck::is_parked) {
-                    if self.ledger.find(seq).is_some_and(|place| self.ledger.queue(place)) {
-                        self.redelivery.enqueue(seq, &self.ledger);
-                    }
-                }
+        let Self { keys, ledger, members, redelivery, .. } = self;
+        keys.iter_mut().for_each(|keys| **keys = Keys::new(keys.order_by.clone()));
+        let changes = |entry: &&PendingAck| if keys.is_some() { entry.deliveries == 0 } else { entry.is_parked() };
+        for seq in Vec::from_iter(ledger.iter().filter(changes).map(|entry| entry.seq)) {
+            let place = ledger.find(seq).expect("it was there a moment ago");
+            if keys.is_some() {
+                park(ledger, members, place);
+            } else if ledger.queue(place) {
+                redelivery.enqueue(seq, ledger);
             }
         }
     }
 
-    /// The answer to [`Want::Key`] and [`Want::NextKey`].
-    pub(crate) fn learn_key(&mut self, message: &Message<'_>) {
+    /// The answer to [`Want::Key`] and [`Want::NextKey`]. Returns whether, after the latter, the next new message is welcome too.
+    pub(crate) fn learn_key(&mut self, message: &Message<'_>) -> bool {
         let seq = message.seq;
         if self.ledger.last_seq().is_none_or(|last| last < seq) {
             if self.each.pop_first().is_none() {
@@ -260,58 +278,25 @@ impl Consumer {
             self.changes.again(seq, 0);
         }
         let place = self.ledger.find(seq).expect("it was asked for, or has just been entered");
-        let is_head = self.keys.as_mut().expect("only a consumer with an order asks for keys").add(message);
+        let keys = self.keys.as_mut().expect("only a consumer with an order asks for keys");
+        let is_head = keys.add(message);
         if !is_head || self.ledger.get(place).deliveries == 0 {
-            self.park(place);
+            park(&mut self.ledger, &mut self.members, place);
         }
         if is_head {
-            self.release(place);
+            keys.release(&mut self.ledger, place);
         }
-    }
-
-    /// Right after [`Want::NextKey`] was answered: whether the new message behind that one is welcome too.
-    pub(crate) fn wants_more_keys(&self) -> bool {
-        self.may_park() && self.keys.as_ref().is_some_and(|keys| keys.ready.len() < READY_MAX)
-    }
-
-    fn may_park(&self) -> bool {
-        self.num_pending > 0 && !self.has_parked_all_it_may()
-    }
-
-    fn park(&mut self, place: EntryIndex) {
-        if !self.ledger.get(place).is_dead() {
-            self.disown(place);
-            self.ledger.park(place);
-        }
-    }
-
-    /// A message has become a head. One that was under way when the order was set goes on with its wait.
-    fn release(&mut self, place: EntryIndex) {
-        let entry = self.ledger.get(place);
-        match &mut self.keys {
-            _ if !entry.is_parked() => {}
-            Some(keys) if entry.deliveries == 0 || entry.deadline == NEVER => _ = keys.ready.insert(entry.seq),
-            _ => self.ledger.wait(place, entry.deadline),
-        }
-    }
-
-    /// Lets the successors of the messages that have left the ledger follow.
-    #[inline]
-    pub(super) fn release_keys(&mut self) {
-        while let Some(keys) = &mut self.keys {
-            let Some(hash) = keys.freed.pop() else { return keys.tidy(&self.ledger) };
-            keys.advance(hash, &self.ledger).into_iter().for_each(|place| self.release(place));
-        }
+        self.num_pending > 0 && self.ledger.parked() < PARKED_MAX && keys.ready.len() < READY_MAX
     }
 
     /// [`Consumer::next`] when no redelivery is due: the oldest head, else the keys that lead to more of them.
     pub(super) fn next_by_key(&mut self) -> Want {
-        self.release_keys();
-        let keys = self.keys.as_ref().expect("the caller has looked");
+        let keys = self.keys.as_mut().expect("the caller has looked");
+        keys.release_freed(&mut self.ledger);
         let ready = keys.ready.first().copied();
         let has_unknown = self.ledger.last_seq().is_some_and(|last| !keys.knows(last));
         let unknown = has_unknown.then(|| self.ledger.iter_from(keys.known_below).next()).flatten().map(|it| it.seq);
-        let has_work = ready.is_some() || self.may_park();
+        let has_work = ready.is_some() || self.num_pending > 0 && self.ledger.parked() < PARKED_MAX;
         let to = (has_work && !self.is_full()).then(|| self.choose_taker_new()).flatten();
         match (ready, unknown, to) {
             (Some(seq), _, Some(to)) if self.numbers.may_take(&mut self.changes) => Want::Again { seq, to },

@@ -129,6 +129,11 @@ impl Ledger {
         self.parked
     }
 
+    /// Those that count as unacknowledged.
+    pub(super) fn unparked(&self) -> u64 {
+        (self.live - self.parked) as u64
+    }
+
     /// No deadline is earlier than this.
     pub(super) fn earliest(&self) -> Tick {
         self.earliest
@@ -181,6 +186,10 @@ impl Ledger {
             self.entries.binary_search_by_key(&seq, |entry| entry.seq).ok()?
         };
         (self.entries[place].state != State::Hole).then_some(place)
+    }
+
+    pub(super) fn find_under_way(&self, seq: u64) -> Option<EntryIndex> {
+        self.find(seq).filter(|place| self.entries[*place].is_under_way())
     }
 
     /// The entries from this sequence number on.

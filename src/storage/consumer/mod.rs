@@ -66,5 +66,6 @@ pub use config::{
 pub(crate) use dead_letters::DeadLetter;
 pub use delivery::{Delivery, FoundMessage, Step, Target, Want};
 pub use event::{Ended, Event, TerminatedBy};
+pub(crate) use keys::PARKED_MAX;
 pub use lifecycle::{Left, Occupied};
 pub use state::{Consumer, Info, Origin, Pair};

@@ -91,7 +91,7 @@ impl Consumer {
             }
         }
         consumer.dead_letters.causes.clone_from(&progress.dead_letters);
-        consumer.open_dead_letters();
+        consumer.dead_letters.open(&mut consumer.ledger);
         if consumer.config.ack != AckPolicy::None {
             let exhausted = progress.exhausted.iter().filter(|seq| (1..=delivered.stream_seq).contains(seq));
             consumer.redelivery.exhausted.extend(exhausted);

@@ -118,7 +118,7 @@ impl Consumer {
             }
             due.into_iter().for_each(|(_, seq)| self.requeue(seq));
         }
-        self.release_keys();
+        self.keys.iter_mut().for_each(|keys| keys.release_freed(&mut self.ledger));
         self.pace.paused_until = self.pace.paused_until.filter(|until| now < *until);
         if !self.is_idle() {
             self.inactivity.idle_since = Some(now);
@@ -132,7 +132,7 @@ impl Consumer {
 
     /// The last delivery of a message has reached nobody. It does not count, and the message comes again at once.
     pub(crate) fn take_back(&mut self, seq: u64) {
-        let Some(place) = self.find_under_way(seq) else { return };
+        let Some(place) = self.ledger.find_under_way(seq) else { return };
         let entry = self.ledger.get_mut(place);
         self.redelivery.repeated -= u64::from(entry.deliveries == 2);
         entry.deliveries = entry.deliveries.saturating_sub(1);

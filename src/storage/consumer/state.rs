@@ -163,17 +163,12 @@ impl Consumer {
             delivered_at: self.delivered_at,
             ack_floor: self.floor,
             acknowledged_at: self.acknowledged_at,
-            num_ack_pending: self.unacknowledged(),
+            num_ack_pending: self.ledger.unparked(),
             num_redelivered,
             num_pending: self.undelivered(),
             num_parked: self.ledger.parked() as u64,
             num_waiting: self.requests.as_ref().map_or(0, |requests| requests.len() as u64),
         }
-    }
-
-    #[inline]
-    pub(super) fn unacknowledged(&self) -> u64 {
-        (self.ledger.len() - self.ledger.parked()) as u64
     }
 
     #[inline]
@@ -351,6 +346,6 @@ impl Consumer {
     /// Whether so many messages wait for acknowledgement that no new ones are delivered.
     pub(super) fn is_full(&self) -> bool {
         self.config.ack != AckPolicy::None
-            && self.config.max_ack_pending.is_some_and(|most| self.unacknowledged() >= most.get().into())
+            && self.config.max_ack_pending.is_some_and(|most| self.ledger.unparked() >= most.get().into())
     }
 }

@@ -149,7 +149,7 @@ impl ConsumerHandler<'_> {
             }
         }
         if let (Verdict::Term(said), Reply::Done(_)) = (verdict, outcome)
-            && context.store.consumer(key).is_some_and(|consumer| consumer.is_dead_letter(seq))
+            && context.store.consumer(key).is_some_and(|consumer| consumer.dead_letters().contains(seq))
         {
             if let Some(detail) = dead_letters::detail(said) {
                 self.consumers.queues.movers.details.insert(context, key, seq, detail.as_bytes());

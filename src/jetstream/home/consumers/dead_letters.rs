@@ -20,7 +20,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::table::Streams;
 use crate::jetstream::home::{Context, Timer, Timers};
 use crate::shard::service::{Interest, Letter, ServiceMessage, Subscription};
-use crate::storage::consumer::DeadLetter;
+use crate::storage::consumer::{Consumer, DeadLetter};
 use crate::storage::log::{Message, Pending};
 use crate::storage::store::{ConsumerKey, Got, ReadError, Store};
 use crate::wire::dead_letters as wire;
@@ -183,7 +183,7 @@ impl Consumers {
         let mut keys = Vec::from_iter(woken.chain(resumed)).into_iter();
         while let Some(key) = keys.next() {
             let (Some(entry), Some(stream)) = (self.entries.get(&key), streams.get(key.stream)) else { continue };
-            let has_any = context.store.consumer(key).is_some_and(|consumer| consumer.dead_letter_count() > 0);
+            let has_any = context.store.consumer(key).is_some_and(|consumer| consumer.dead_letters().count() > 0);
             if has_any && self.queues.settings.contains_key(&key) && !self.queues.movers.all.contains_key(&key) {
                 self.queues.movers.add(context, streams, key, entry.account);
             }
@@ -290,9 +290,9 @@ impl Work<'_, '_> {
     fn begin_round(&mut self, interest: &mut dyn Interest) {
         self.details.remove_stale(self.context, self.key);
         let (key, from) = (self.key, self.mover.from);
-        let letters = self.context.store.with_consumer(key, |consumer| {
-            let ahead = consumer.dead_letters_from(from, ROUND_LETTERS_MAX);
-            if ahead.is_empty() { consumer.dead_letters_from(0, ROUND_LETTERS_MAX) } else { ahead }
+        let letters = self.context.store.consumer(key).map(Consumer::dead_letters).map(|all| {
+            let ahead = all.first_from(from, ROUND_LETTERS_MAX);
+            if ahead.is_empty() { all.first_from(0, ROUND_LETTERS_MAX) } else { ahead }
         });
         let Some(letters) = letters.filter(|letters| !letters.is_empty()) else {
             (self.mover.failure, self.mover.unsent) = (None, VecDeque::new());
@@ -312,7 +312,8 @@ impl Work<'_, '_> {
     /// Sets the timer for the next round.
     fn end_round(&mut self) {
         let has_failed = std::mem::take(&mut self.mover.has_round_failed);
-        let is_left = |seq| self.context.store.consumer(self.key).is_some_and(|consumer| consumer.is_dead_letter(seq));
+        let is_left =
+            |seq| self.context.store.consumer(self.key).is_some_and(|consumer| consumer.dead_letters().contains(seq));
         self.mover.failure.take_if(|failure| !has_failed && !failure.seq.is_some_and(is_left));
         let failure = self.mover.failure.as_mut().filter(|_| has_failed);
         let pause_ns = failure.map_or(0, |it| {
@@ -325,7 +326,7 @@ impl Work<'_, '_> {
     /// Returns `false` if the message has to be read first.
     fn send(&mut self, letter: DeadLetter) -> bool {
         let (key, seq) = (self.key, letter.seq);
-        if !self.context.store.consumer(key).is_some_and(|consumer| consumer.is_dead_letter(seq)) {
+        if !self.context.store.consumer(key).is_some_and(|consumer| consumer.dead_letters().contains(seq)) {
             return true;
         }
         let detail = self.details.get(&self.context.store, key, seq);

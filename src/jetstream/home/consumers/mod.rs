@@ -863,7 +863,7 @@ impl ConsumerHandler<'_> {
             Task::ConsumerInfo(_, awaited, ..) => *awaited == key,
             _ => false,
         });
-        let is_awaited = is_awaited || context.store.consumer(key).is_some_and(|it| it.dead_letter_count() > 0);
+        let is_awaited = is_awaited || context.store.consumer(key).is_some_and(|it| it.dead_letters().count() > 0);
         let now = context.now.tick();
         let since =
             if is_awaited || !self.streams.is_served(key) { now } else { self.streams[key.stream].served_since };

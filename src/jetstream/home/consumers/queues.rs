@@ -12,7 +12,7 @@ use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::queues::SHOWN_PREFIX;
 use crate::jetstream::home::{Context, Home};
 use crate::jetstream::report::QueueSummary;
-use crate::storage::consumer::Consumer;
+use crate::storage::consumer::{Consumer, PARKED_MAX};
 use crate::storage::store::ConsumerKey;
 
 /// Those of one home.
@@ -39,13 +39,12 @@ impl ConsumerHandler<'_> {
         }
         let is_plain = settings == QueueSettings::default();
         // The engine may have been opened with dead letters, or have had settings before its stream was withheld.
-        let has_traces = |consumer: &Consumer| consumer.is_ordered() || consumer.has_to_do_with_dead_letters();
+        let has_traces = |consumer: &Consumer| consumer.is_ordered() || consumer.dead_letters().is_in_use();
         if is_plain && !context.store.consumer(key).is_some_and(has_traces) {
             return;
         }
         context.store.with_consumer(key, |consumer| {
-            consumer.order_by(settings.order_by.as_ref());
-            consumer.make_dead_letters(settings.causes());
+            consumer.set_queue_settings(&settings);
             if consumer.is_ordered() && !entry.commits_deliveries {
                 entry.commits_deliveries = consumer.commit_deliveries();
             }
@@ -85,9 +84,9 @@ impl Queues {
         Some(QueueSummary {
             settings: settings.clone(),
             parked: consumer.info().num_parked,
-            is_at_parked_limit: consumer.has_parked_all_it_may(),
+            is_at_parked_limit: consumer.info().num_parked >= PARKED_MAX as u64,
             blocked_key: consumer.blocked_key().map(|key| String::from_utf8_lossy(key.name).into_owned()),
-            dead_letters_pending: consumer.dead_letter_count(),
+            dead_letters_pending: consumer.dead_letters().count(),
             dead_letters_stored: self.movers.stored(key),
             dead_letter_error: self.movers.error(key).map(str::to_owned),
         })
@@ -119,7 +118,7 @@ impl Queues {
         if let Some(target) = &settings.dead_letter {
             show("dead_letter", target);
             show("dead_letter_on", &settings.causes());
-            show("dead_letters_pending", &consumer.dead_letter_count());
+            show("dead_letters_pending", &consumer.dead_letters().count());
         }
         if let Some(error) = self.movers.error(key) {
             show("dead_letter_error", &error);

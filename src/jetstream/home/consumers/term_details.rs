@@ -60,7 +60,7 @@ impl TermDetails {
         let unnoted = self.unnoted.get(&key.stream).into_iter().flat_map(|unnoted| unnoted.range(start.to_vec()..));
         let names = noted.chain(unnoted.map_while(|(name, _)| name.strip_prefix(&start)));
         let seqs = names.filter_map(|rest| rest.try_into().ok()).map(u64::from_be_bytes);
-        let stale = Vec::from_iter(seqs.take_while(|seq| consumer.is_none_or(|it| !it.is_dead_letter(*seq))));
+        let stale = Vec::from_iter(seqs.take_while(|seq| consumer.is_none_or(|it| !it.dead_letters().contains(*seq))));
         stale.into_iter().for_each(|seq| self.remove(context, key, seq));
     }
 

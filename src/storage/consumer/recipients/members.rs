@@ -2,7 +2,7 @@
 
 use crate::base::compact::First as _;
 use crate::storage::consumer::config::{Choice, Config, Sharing};
-use crate::storage::consumer::ledger::NOBODY;
+use crate::storage::consumer::ledger::{NOBODY, PendingAck};
 
 /// A member of one consumer. Not used again while anybody may still hold it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -148,6 +148,11 @@ impl Members {
     /// The member that holds a message.
     pub(crate) fn owner(&mut self, owner: u16) -> Option<&mut Member> {
         self.slots.get_mut(usize::from(owner)).filter(|slot| slot.online)
+    }
+
+    /// No member holds a message any more.
+    pub(in crate::storage::consumer) fn disown(&mut self, entry: &mut PendingAck) {
+        self.owner(std::mem::replace(&mut entry.owner, NOBODY)).into_iter().for_each(|member| member.pending -= 1);
     }
 
     pub(crate) fn id(&self, index: u16) -> Option<MemberId> {

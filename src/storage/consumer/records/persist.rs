@@ -428,7 +428,7 @@ impl Consumer {
             Some(from.min(now.tick()) + config.wait_ns(entry.deliveries))
         });
         self.redelivery.repeated = repeated;
-        self.open_dead_letters();
+        self.dead_letters.open(&mut self.ledger);
         self.delay_giving_up(now.tick());
         self.start(now);
     }

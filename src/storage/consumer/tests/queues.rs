@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use super::rig::{Rig, SECOND, clock};
-use crate::config::queues::{Cause, Causes, OrderBy};
+use crate::config::queues::{Cause, Causes, OrderBy, QueueSettings};
 use crate::storage::consumer::keys::PARKED_MAX;
 use crate::storage::consumer::{Config, Consumer, Reply};
 
 fn configure(consumer: &mut Consumer, causes: Causes) {
-    consumer.order_by(Some(&OrderBy::Subject));
-    consumer.make_dead_letters(causes);
+    let (order_by, dead_letter) = (Some(OrderBy::Subject), Some("D".to_owned()));
+    consumer.set_queue_settings(&QueueSettings { order_by, dead_letter, dead_letter_on: Some(causes) });
     assert!(consumer.commit_deliveries());
 }
 
@@ -52,7 +52,7 @@ fn a_stuck_key_delays_no_other_below_the_limit_and_is_named() {
 
     rig.store_keys(&[b'b'; PARKED_MAX]);
     rig.store_keys(b"c");
-    assert!(rig.seqs().is_empty() && rig.consumer.has_parked_all_it_may());
+    assert!(rig.seqs().is_empty() && rig.consumer.info().num_parked == PARKED_MAX as u64);
     let blocked = rig.consumer.blocked_key().unwrap();
     assert_eq!((blocked.name, blocked.head, blocked.waiting), (&b"b"[..], 5, PARKED_MAX - 2));
     (6..9).for_each(|seq| rig.remove(seq));
@@ -83,7 +83,7 @@ fn an_order_may_begin_and_end_while_messages_are_under_way() {
     assert_eq!(rig.pass(31 * SECOND), [(30 * SECOND, 1)]);
     rig.consumer.ack(rig.now, 1);
     assert_eq!(rig.seqs(), [2]);
-    rig.consumer.order_by(None);
+    rig.consumer.set_queue_settings(&QueueSettings::default());
     assert_eq!(rig.seqs(), [3, 4]);
 }
 
@@ -94,10 +94,10 @@ fn dead_letters_that_lose_their_target_stay_and_go_to_the_next() {
     rig.pump();
     rig.consumer.terminate(rig.now, 1);
     assert!(rig.pass(100 * SECOND).is_empty());
-    rig.consumer.make_dead_letters(Causes::default());
-    assert_eq!((rig.seqs(), rig.consumer.is_done_with(1), rig.consumer.dead_letter_count()), (vec![2], false, 0));
-    rig.consumer.make_dead_letters(Causes::ALL);
-    assert_eq!(rig.consumer.dead_letters_from(0, 10).len(), 1);
+    configure(&mut rig.consumer, Causes::default());
+    assert_eq!((rig.seqs(), rig.consumer.is_done_with(1), rig.consumer.dead_letters().count()), (vec![2], false, 0));
+    configure(&mut rig.consumer, Causes::ALL);
+    assert_eq!(rig.consumer.dead_letters().first_from(0, 10).len(), 1);
     assert!(rig.consumer.dead_letter_stored(1) && rig.consumer.is_done_with(1));
 }
 
@@ -130,7 +130,7 @@ fn random_workers_and_crashes_keep_the_order_and_lose_nothing() {
                 }
                 3..6 => settled = matches!(rig.consumer.ack(rig.now, held), Reply::Done(_)).then_some(held),
                 6..8 => {
-                    for letter in rig.consumer.dead_letters_from(0, 1) {
+                    for letter in rig.consumer.dead_letters().first_from(0, 1) {
                         assert_eq!(letter.cause == Cause::Term, terminated.contains(&letter.seq), "seed {seed}");
                         assert_eq!(letter.deliveries, counts[&letter.seq], "seed {seed}");
                         settled = rig.consumer.dead_letter_stored(letter.seq).then_some(letter.seq);

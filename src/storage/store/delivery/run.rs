@@ -72,21 +72,20 @@ impl<'a> RunCursor<'a> {
 
     /// Tells the key that the consumer has just wanted. If the message `is_new`, those of the next ones follow.
     pub(super) fn tell_keys(mut self, message: Message<'a>, is_new: bool) {
-        self.tell_key(&message);
+        let mut wants_more = self.tell_key(&message) && is_new;
         self.move_to_new();
-        while is_new
+        while wants_more
             && *self.budget > 0
-            && self.entry.consumer.wants_more_keys()
             && let Some(message) = self.seek()
         {
-            self.tell_key(&message);
+            wants_more = self.tell_key(&message);
             self.pass(&message);
         }
     }
 
-    fn tell_key(&mut self, message: &Message<'_>) {
+    fn tell_key(&mut self, message: &Message<'_>) -> bool {
         *self.budget = self.budget.saturating_sub(1 + message.headers.len() as u32 / COST_BYTES);
-        self.entry.consumer.learn_key(message);
+        self.entry.consumer.learn_key(message)
     }
 
     #[inline]
