@@ -46,7 +46,9 @@ impl<'a> Consumers<'a> {
                     let consumer = consumers.all.entry(*consumer).or_insert_with(Consumer::new);
                     consumer.deleted = consumer.deleted.min(op.begin);
                 }
-                Request::Ack(consumer, seq) => consumers.acks.entry(*seq).or_default().push((*consumer, id)),
+                Request::Ack(consumer, seq) | Request::Term(consumer, seq) => {
+                    consumers.acks.entry(*seq).or_default().push((*consumer, id));
+                }
                 _ => {}
             }
         }
@@ -63,6 +65,8 @@ impl<'a> Consumers<'a> {
     pub(super) fn released_from(&self, message: &Message) -> Time {
         match self.history.config.retention {
             Retention::Limits => NEVER,
+            // It may be exhausted without a word from any worker; `jobs` checks what has become of it.
+            Retention::WorkQueue if self.history.config.jobs.is_some() => message.sent,
             Retention::WorkQueue => self.acks_of(message).map(|(_, _, ack)| ack.begin).min().unwrap_or(NEVER),
             Retention::Interest => {
                 let earlier = self.all.iter().filter(|(_, consumer)| consumer.created < message.sent);

@@ -54,8 +54,13 @@ impl fmt::Display for Request {
             Self::DeleteConsumer(consumer) => write!(f, "delete consumer {consumer}"),
             Self::Fetch(consumer) => write!(f, "fetch from consumer {consumer}"),
             Self::Ack(consumer, seq) => write!(f, "acknowledge seq {seq} to consumer {consumer}"),
+            Self::Term(consumer, seq) => write!(f, "terminate seq {seq} at consumer {consumer}"),
+            Self::Nak(consumer, seq) => write!(f, "give seq {seq} back to consumer {consumer}"),
             Self::Drain(consumer) => write!(f, "wait until consumer {consumer} has nothing left"),
             Self::ReadCopy(kind) => write!(f, "read all of the {kind}"),
+            Self::OpenTarget => write!(f, "let the target take dead letters"),
+            Self::CloseTarget => write!(f, "let the target refuse dead letters"),
+            Self::ReadDeadLetters => write!(f, "read all dead letters"),
             Self::Restart(Restart::Stop) => write!(f, "stop and start"),
             Self::Restart(Restart::Kill) => write!(f, "kill and start"),
             Self::Restart(Restart::Failover) => write!(f, "failover"),
@@ -66,6 +71,9 @@ impl fmt::Display for Request {
 impl fmt::Display for Publish {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "publish to subject {}", self.subject)?;
+        if let Some(key) = self.key {
+            write!(f, ", key {key}")?;
+        }
         if let Some(marker) = self.marker {
             write!(f, ", marker {marker}")?;
         }
@@ -116,6 +124,9 @@ impl fmt::Display for Answer {
             Self::Messages(seen) => {
                 let (first, last) = (list(&seen[..SHOWN]), list(&seen[seen.len() - SHOWN..]));
                 write!(f, "seq {first}, {} more, {last}", seen.len() - 2 * SHOWN)
+            }
+            Self::DeadLetters(letters) => {
+                Self::Messages(letters.iter().map(|letter| letter.original.clone()).collect()).fmt(f)
             }
             Self::Info { last_seq, subjects } => write!(f, "last seq {last_seq}, subjects {subjects:?}"),
         }

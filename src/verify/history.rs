@@ -2,6 +2,9 @@
 
 use std::ops::Range;
 
+use super::dead_letters::DeadLetter;
+use super::jobs::Jobs;
+
 /// A reading of a clock that all clients share, in nanoseconds. Only the order of readings matters to the checks.
 pub type Time = u64;
 
@@ -30,6 +33,8 @@ pub struct Config {
     pub retention: Retention,
     /// How many messages of each subject are kept: the history of a bucket.
     pub max_msgs_per_subject: Option<usize>,
+    /// It is a work queue with order per key and dead letters.
+    pub jobs: Option<Jobs>,
 }
 
 /// Whether acknowledgements remove messages.
@@ -83,12 +88,22 @@ pub enum Request {
     DeleteConsumer(ConsumerId),
     /// Takes messages from a consumer.
     Fetch(ConsumerId),
-    /// Acknowledges or terminates the message with this number. The answer is the confirmation.
+    /// Acknowledges the message with this number. The answer is the confirmation.
     Ack(ConsumerId, u64),
+    /// Terminates it, which is the same unless it becomes a dead letter.
+    Term(ConsumerId, u64),
+    /// Asks for it again.
+    Nak(ConsumerId, u64),
     /// Is answered if the consumer has nothing left to deliver.
     Drain(ConsumerId),
     /// Reads all of a copy once that has caught up. The messages have the numbers that this stream gave them.
     ReadCopy(CopyKind),
+    /// Creates the stream for dead letters, or lets it take them again.
+    OpenTarget,
+    /// Makes it refuse them.
+    CloseTarget,
+    /// Reads all of it.
+    ReadDeadLetters,
     /// Ends the server. Is answered when it runs again.
     Restart(Restart),
 }
@@ -110,6 +125,8 @@ pub struct Publish {
     pub batch: Option<BatchPart>,
     /// What it means to a key-value client, if it is not a value: `DEL` or `PURGE`.
     pub marker: Option<&'static str>,
+    /// What a header gives as its key.
+    pub key: Option<u32>,
 }
 
 /// The earlier messages that a message replaces.
@@ -187,6 +204,8 @@ pub enum Answer {
     Refused(String),
     /// What a read or a fetch brought, in order.
     Messages(Vec<Seen>),
+    /// The answer to [`Request::ReadDeadLetters`], in the order of the target.
+    DeadLetters(Vec<DeadLetter>),
     /// The answer to [`Query::Info`].
     Info {
         /// The highest number that was given to a message.
@@ -295,6 +314,13 @@ impl Op {
     pub(super) fn seen(&self) -> &[Seen] {
         match &self.answer {
             Some(Answer::Messages(seen)) => seen,
+            _ => &[],
+        }
+    }
+
+    pub(super) fn dead_letters(&self) -> &[DeadLetter] {
+        match &self.answer {
+            Some(Answer::DeadLetters(letters)) => letters,
             _ => &[],
         }
     }

@@ -182,7 +182,7 @@ impl Numbers {
                 }
                 _ => {}
             }
-            for seen in op.seen() {
+            for seen in op.seen().iter().chain(op.dead_letters().iter().map(|letter| &letter.original)) {
                 match &seen.publish {
                     Ok(publish) => numbers.assign(*publish, seen.seq, proof, Promise::Numbering, findings),
                     Err(looks) => {

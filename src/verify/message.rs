@@ -11,6 +11,7 @@ use super::history::{Answer, History, OpId, Publish, Rollup, Seen, Subject};
 
 /// An application's own header, which every third message has.
 const OWN_HEADER: &str = "Verify-Message";
+pub(super) const KEY_HEADER: &str = "Verify-Key";
 
 const WRONG_LAST_SEQUENCE: u64 = 10071;
 /// JetStream is unavailable for now, which does not say what became of the request.
@@ -42,6 +43,7 @@ impl History {
             self.publish(*id).is_some_and(|publish| {
                 subject == self.subject(publish.subject)
                     && header(headers, OWN_HEADER) == own_header(*id).as_deref()
+                    && header(headers, KEY_HEADER) == publish.key.map(|key| key.to_string()).as_deref()
                     && header(headers, "KV-Operation") == publish.marker
                     && payload == self.payload(*id, publish)
             })
@@ -91,6 +93,9 @@ fn headers(id: OpId, publish: &Publish) -> String {
     };
     if let Some(value) = own_header(id) {
         add(OWN_HEADER, &value);
+    }
+    if let Some(key) = publish.key {
+        add(KEY_HEADER, &key);
     }
     if publish.has_id {
         add("Nats-Msg-Id", &id.0);

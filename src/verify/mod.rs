@@ -5,7 +5,7 @@
 //! records histories on real connections, the simulator on simulated ones.
 //!
 //! No search for a linearization is needed, because sequence numbers give the order of all writes and every payload
-//! names the request that published it. The check has five steps:
+//! names the request that published it. The check has six steps:
 //!
 //! | Module | Question |
 //! |---|---|
@@ -14,6 +14,7 @@
 //! | `reads` | Does every read, and every compare-and-set, fit these bounds? |
 //! | `consumers` | Did consumers deliver what they had to, and nothing else? |
 //! | `copies` | Do mirrors and sources have every message, once and in order? |
+//! | `jobs`, `dead_letters` | Has a work queue kept order per key, and is each job acknowledged or a dead letter? |
 //!
 //! The checks are sound: a violation is reported only if no order of events explains the answers. A request without an
 //! answer may take effect at any time until the server's next restart, or never.
@@ -22,8 +23,10 @@
 
 mod consumers;
 mod copies;
+mod dead_letters;
 mod describe;
 mod history;
+mod jobs;
 mod ledger;
 mod lifetimes;
 mod message;
@@ -32,10 +35,12 @@ mod reads;
 mod tests;
 mod violation;
 
+pub use dead_letters::{Cause, DeadLetter, TERM};
 pub use history::{
     Answer, BatchPart, Config, ConsumerId, CopyKind, Filter, History, OpId, Publish, Query, Request, Restart,
     Retention, Rollup, Seen, Subject, Time,
 };
+pub use jobs::{Jobs, OrderBy};
 pub use message::header;
 pub use violation::{Promise, Violation};
 
@@ -65,6 +70,7 @@ pub fn check(history: &History, level: Level) -> Vec<Violation> {
         reads::check(&ledger, &lifetimes, &mut findings);
         consumers.check(&ledger, &lifetimes, &mut findings);
         copies::check(&ledger, &mut findings);
+        jobs::check(&ledger, &mut findings);
     }
     findings.into_violations()
 }

@@ -12,7 +12,7 @@ struct Script {
 
 impl Script {
     fn with(retention: Retention, max_msgs_per_subject: Option<usize>) -> Self {
-        Self { history: History::new("S", Config { retention, max_msgs_per_subject }), now: 0, client: 0 }
+        Self { history: History::new("S", Config { retention, max_msgs_per_subject, jobs: None }), now: 0, client: 0 }
     }
 
     fn log() -> Self {
@@ -679,4 +679,206 @@ fn a_copy_has_each_acknowledged_message_once_and_in_order() {
     for copied in [&[0][..], &[1], &[1, 0], &[0, 1, 1], &[0, 1, 0, 1]] {
         assert_eq!(broken(copied), [Copied], "{copied:?}");
     }
+}
+
+// ---- order per key, and dead letters
+
+const ACK_WAIT: Time = 1_000_000;
+
+type Job = (u64, OpId);
+
+impl Script {
+    /// A job is exhausted after two deliveries.
+    fn jobs_by(order: OrderBy) -> Self {
+        let mut s = Self::with(Retention::WorkQueue, None);
+        s.history.config.jobs = Some(Jobs { order, max_deliver: 2, ack_wait: ACK_WAIT });
+        s.done(Request::Configure(0, Filter::All));
+        s.done(Request::OpenTarget);
+        s
+    }
+
+    fn jobs() -> Self {
+        Self::jobs_by(OrderBy::Subject)
+    }
+
+    /// Takes a job and says something to it, which gets no answer.
+    fn work(&mut self, job: Job, word: fn(ConsumerId, u64) -> Request) {
+        self.receive(Request::Fetch(0), &[job]);
+        self.ask(word(0, job.0));
+    }
+
+    fn dead_letters(&mut self, found: &[(Job, Cause, u64)]) {
+        let letter = |&((seq, publish), cause, deliveries)| DeadLetter {
+            original: Seen { seq, publish: Ok(publish) },
+            cause: Ok((cause, deliveries)),
+        };
+        self.call(Request::ReadDeadLetters, Answer::DeadLetters(found.iter().map(letter).collect()));
+    }
+}
+
+#[test]
+fn a_job_waits_only_for_those_of_its_key() {
+    pin(Script::jobs, OneAtATime, Level::Standard, |s, is_faulty| {
+        let jobs = [s.put(0, 1), s.put(u32::from(!is_faulty), 2)];
+        s.receive(Request::Fetch(0), &jobs);
+    });
+    pin(
+        || Script::jobs_by(OrderBy::Header),
+        OneAtATime,
+        Level::Standard,
+        |s, is_faulty| {
+            s.put(0, 1);
+            let second = s.store(Publish { key: (!is_faulty).then_some(0), ..to(1) }, 2);
+            s.receive(Request::Fetch(0), &[second]);
+        },
+    );
+}
+
+#[test]
+fn an_acknowledgement_frees_the_key_when_it_is_sent() {
+    pin(Script::jobs, OneAtATime, Level::Standard, |s, is_faulty| {
+        let (first, second) = (s.put(0, 1), s.put(0, 2));
+        s.work(first, if is_faulty { Request::Nak } else { Request::Ack });
+        s.receive(Request::Fetch(0), &[second]);
+    });
+}
+
+#[test]
+fn each_delivery_of_an_exhausted_job_has_had_a_nak_or_a_timeout() {
+    for naks in 0..=2 {
+        pin(Script::jobs, OneAtATime, Level::Standard, |s, is_faulty| {
+            let (first, second) = (s.put(0, 1), s.put(0, 2));
+            let (naks, timeouts) = if is_faulty { (naks.min(1), 1 - naks.min(1)) } else { (naks, 2 - naks) };
+            (0..naks).for_each(|_| s.work(first, Request::Nak));
+            s.now += timeouts * ACK_WAIT;
+            s.receive(Request::Fetch(0), &[second]);
+        });
+    }
+}
+
+#[test]
+fn a_failed_job_holds_its_key_until_the_target_has_it() {
+    pin(Script::jobs, OneAtATime, Level::Standard, |s, is_faulty| {
+        let (first, second) = (s.put(0, 1), s.put(0, 2));
+        s.work(first, Request::Term);
+        s.receive(Request::Fetch(0), &[second]);
+        s.dead_letters(&[(first, Cause::Term, 1)][usize::from(is_faulty)..]);
+    });
+    pin(Script::jobs, OneAtATime, Level::Standard, |s, is_faulty| {
+        let (first, second) = (s.put(0, 1), s.put(0, 2));
+        if !is_faulty {
+            // Without an answer, it may take effect after the closing.
+            s.ask(Request::OpenTarget);
+        }
+        s.done(Request::CloseTarget);
+        s.work(first, Request::Term);
+        s.receive(Request::Fetch(0), &[second]);
+        s.done(Request::OpenTarget);
+        s.dead_letters(&[(first, Cause::Term, 1)]);
+    });
+}
+
+#[test]
+fn a_job_may_arrive_after_its_successor_but_is_not_handed_out_then() {
+    pin(Script::jobs, KeyOrder, Level::Standard, |s, is_faulty| {
+        let (first, second) = (s.put(0, 1), s.put(0, 2));
+        let slow = s.ask(Request::Fetch(0));
+        s.work(first, Request::Ack);
+        s.work(second, Request::Ack);
+        let fetch = if is_faulty { s.ask(Request::Fetch(0)) } else { slow };
+        s.answer(fetch, Answer::Messages(vec![Seen { seq: 1, publish: Ok(first.1) }]));
+    });
+}
+
+#[test]
+fn the_dead_letters_of_a_key_are_in_order() {
+    pin(Script::jobs, KeyOrder, Level::Standard, |s, is_faulty| {
+        let jobs = [s.put(0, 1), s.put(u32::from(!is_faulty), 2)];
+        jobs.iter().for_each(|job| s.work(*job, Request::Term));
+        s.dead_letters(&[(jobs[1], Cause::Term, 1), (jobs[0], Cause::Term, 1)]);
+    });
+}
+
+#[test]
+fn a_job_ends_acknowledged_or_as_a_dead_letter() {
+    pin(Script::jobs, Settled, Level::Standard, |s, is_faulty| {
+        let job = s.put(0, 1);
+        s.ask(Request::Publish(to(0)));
+        s.work(job, if is_faulty { Request::Term } else { Request::Ack });
+        s.done(Request::Drain(0));
+        s.dead_letters(&[]);
+    });
+    pin(Script::jobs, Settled, Level::Standard, |s, is_faulty| {
+        let letters = [(s.put(0, 1), Cause::MaxDeliver, 2)];
+        s.now += 2 * ACK_WAIT;
+        s.done(Request::Drain(0));
+        s.dead_letters(&letters);
+        s.dead_letters(&letters[usize::from(is_faulty)..]);
+    });
+}
+
+#[test]
+fn only_failed_jobs_are_dead_letters() {
+    pin(Script::jobs, Failed, Level::Standard, |s, is_faulty| {
+        let job = s.put(0, 1);
+        s.work(job, if is_faulty { Request::Nak } else { Request::Term });
+        s.dead_letters(&[(job, Cause::Term, 1)]);
+    });
+    pin(Script::jobs, Failed, Level::Standard, |s, is_faulty| {
+        let job = s.put(0, 1);
+        s.now += 2 * ACK_WAIT;
+        s.dead_letters(&[(job, Cause::MaxDeliver, if is_faulty { 1 } else { 2 })]);
+    });
+    pin(Script::jobs, Failed, Level::Standard, |s, is_faulty| {
+        let job = s.put(0, 1);
+        s.receive(Request::Fetch(0), &[job]);
+        s.now += if is_faulty { 0 } else { 2 * ACK_WAIT };
+        s.done(Request::Ack(0, 1));
+        s.now += 2 * ACK_WAIT;
+        s.dead_letters(&[(job, Cause::MaxDeliver, 2)]);
+    });
+}
+
+#[test]
+fn a_job_has_one_dead_letter() {
+    pin(Script::jobs, Origin, Level::Standard, |s, is_faulty| {
+        let job = s.put(0, 1);
+        s.work(job, Request::Term);
+        s.dead_letters(&[(job, Cause::Term, 1); 2][usize::from(!is_faulty)..]);
+    });
+}
+
+#[test]
+fn any_change_of_a_dead_letter_is_noticed() {
+    let broken = |(from, into): (&str, &str)| {
+        let mut s = Script::jobs();
+        let job = s.store(Publish { has_id: true, ..to(0) }, 1);
+        s.work(job, Request::Term);
+        let fields = "Stream: S,Consumer: c,Subject: S.0,Sequence: 1,Time: 2027,Deliveries: 1,Reason: term,Hops: 1";
+        let fields = fields.split(',').chain(["Detail: it cannot be done"]);
+        let headers = String::from_iter(fields.map(|field| format!("Leat-Dead-Letter-{field}\r\n")));
+        let encode = |text: &str| data_encoding::BASE64.encode(text.replace(from, into).as_bytes());
+        let headers = encode(&format!("NATS/1.0\r\n{headers}Leat-Original-Nats-Msg-Id: 2\r\n\r\n"));
+        let answer = serde_json::json!({"message": {"subject": "S.0", "hdrs": headers, "data": encode("2@S ")}});
+        let letter = s.history.recognise_dead_letter("c", &answer).expect("it has a message");
+        s.call(Request::ReadDeadLetters, Answer::DeadLetters(vec![letter]));
+        s.broken(Level::Standard)
+    };
+    assert_eq!(broken(("", "")), []);
+    assert_eq!(broken(("2@S", "2@T")), [Content]);
+    assert_eq!(broken(("Sequence: 1", "Sequence: 2")), [Numbering]);
+    for field in ["Stream", "Consumer", "Subject", "Deliveries", "Reason", "Hops", "Detail", "Id"] {
+        assert_eq!(broken((&format!("{field}: "), &format!("{field}: x"))), [Origin], "{field}");
+    }
+    assert_eq!(broken(("Time", "Date")), [Origin]);
+}
+
+#[test]
+fn a_drained_queue_is_empty() {
+    pin(Script::jobs, Emptied, Level::Standard, |s, is_faulty| {
+        let (job, late) = (s.put(0, 1), s.ask(Request::Publish(to(0))));
+        s.work(job, Request::Ack);
+        s.done(Request::Drain(0));
+        s.scan(&[job, (2, late)][usize::from(!is_faulty)..]);
+    });
 }

@@ -26,6 +26,12 @@ pub enum Promise {
     Delivered,
     FinalAck,
     Copied,
+    OneAtATime,
+    KeyOrder,
+    Settled,
+    Failed,
+    Origin,
+    Emptied,
 }
 
 impl Promise {
@@ -47,6 +53,12 @@ impl Promise {
             Self::Delivered => "a consumer delivers every message",
             Self::FinalAck => "a confirmed acknowledgement is final",
             Self::Copied => "a copy has every message, once and in order",
+            Self::OneAtATime => "a job waits until those before it of its key are settled",
+            Self::KeyOrder => "the jobs of a key keep their order",
+            Self::Settled => "a job is acknowledged or becomes a dead letter",
+            Self::Failed => "a dead letter was terminated or exhausted",
+            Self::Origin => "a dead letter is stored once, and tells its origin",
+            Self::Emptied => "a settled job leaves its queue",
         }
     }
 }

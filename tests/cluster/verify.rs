@@ -102,6 +102,23 @@ fn copies_of_nats_server_pass_while_both_servers_are_killed() {
 }
 
 #[test]
+fn ordered_jobs_of_leat_pass_while_it_is_killed() {
+    let leat = env!("CARGO_BIN_EXE_leat");
+    let report = passed(&["--binary", leat, "--strict", "--only", "jobs", "--seed", "1", "--duration", "2s"]);
+    let count = |key: &str| report[key].as_u64().expect("a count");
+    assert!(count("kills") + count("stops") > 0, "{report:#}");
+    assert!(report["workloads"]["jobs"]["delivered"].as_u64() > Some(0), "{report:#}");
+}
+
+#[test]
+fn ordered_jobs_are_skipped_on_nats_server() {
+    let store = tempfile::tempdir().expect("a temporary folder");
+    let server = nats_server(&store);
+    assert_eq!(passed(&[&server.url(), "--only", "jobs"])["unsupported"], json!(["jobs"]));
+    assert_eq!(JsApi::new(server.client()).ask("$JS.API.STREAM.NAMES", "")["total"], 0);
+}
+
+#[test]
 fn a_running_server_keeps_its_own_streams_and_no_others() {
     let store = tempfile::tempdir().expect("a temporary folder");
     let server = nats_server(&store);

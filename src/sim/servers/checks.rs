@@ -1,9 +1,11 @@
 //! What the operator expects of the cluster: health, service, and one history under every leader.
 
+use std::ops::RangeInclusive;
+
 use serde_json::{Value, json};
 
 use super::SECOND;
-use super::client::APP;
+use super::client::{APP, Reply};
 use super::streams::{CONSUMER, Kind};
 use super::world::World;
 use crate::base::clock::Clock;
@@ -44,8 +46,14 @@ impl World {
 
     /// Waits until a stream has as many replicas as it is to have, all of them current, and notes where.
     pub(super) fn find_servers(&mut self, stream: usize) {
-        let (call, count) = (format!("STREAM.INFO.{}", self.streams[stream].name), self.streams[stream].replicas);
-        self.streams[stream].servers = self.insist(&call, |world| {
+        let (name, count) = (self.streams[stream].name.clone(), self.streams[stream].replicas);
+        self.streams[stream].servers = self.await_replicas(&name, count);
+    }
+
+    /// The same by name. Returns the servers.
+    pub(super) fn await_replicas(&mut self, stream: &str, count: usize) -> Vec<usize> {
+        let call = format!("STREAM.INFO.{stream}");
+        self.insist(&call, |world| {
             let cluster = world.ask(APP, &call, &Value::Null)?["cluster"].take();
             let followers = cluster["replicas"].as_array().cloned().unwrap_or_default();
             let names = followers.iter().filter(|it| it["current"] == true).map(|it| &it["name"]);
@@ -53,7 +61,7 @@ impl World {
             let servers = Vec::from_iter(names.chain([&cluster["leader"]]).filter_map(named));
             let is_settled = cluster["desired"].is_null() && servers.len() == count.min(world.members.len());
             if is_settled { Ok(servers) } else { Err(cluster.to_string()) }
-        });
+        })
     }
 
     /// Each stream with a majority on these servers acknowledges a message that is sent through one of them.
@@ -84,8 +92,7 @@ impl World {
     }
 
     pub(super) fn create_consumer(&mut self, stream: usize) {
-        let name = self.streams[stream].name.clone();
-        let config = json!({ "durable_name": CONSUMER, "ack_policy": "explicit", "ack_wait": 2 * SECOND });
+        let (name, config) = (self.streams[stream].name.clone(), self.streams[stream].consumer_config());
         let (call, body) =
             (format!("CONSUMER.CREATE.{name}.{CONSUMER}"), json!({ "stream_name": name, "config": config }));
         self.insist(&call, |world| world.ask(APP, &call, &body));
@@ -126,7 +133,11 @@ impl World {
     }
 
     pub(super) fn make_leader(&mut self, stream: usize, server: usize) {
-        let (stream, name) = (self.streams[stream].name.clone(), self.name_of(server));
+        self.make_leader_of(&self.streams[stream].name.clone(), server);
+    }
+
+    pub(super) fn make_leader_of(&mut self, stream: &str, server: usize) {
+        let name = self.name_of(server);
         self.insist(&format!("{name} leads {stream}"), |world| {
             let cluster = world.ask(APP, &format!("STREAM.INFO.{stream}"), &Value::Null)?["cluster"].take();
             if cluster["leader"] == name {
@@ -148,9 +159,7 @@ impl World {
         let (client, now) = (self.network.next_connection(), self.network.stamp());
         let history = &mut self.streams[stream].history;
         let ops = Vec::from_iter(seqs.clone().map(|seq| history.begin(client, now, Request::Read(Query::At(seq)))));
-        let get =
-            |seq| (format!("$JS.API.STREAM.MSG.GET.{name}"), String::new(), json!({ "seq": seq }).to_string().into());
-        let replies = self.exchange((server, APP), &Vec::from_iter(seqs.map(get)));
+        let replies = self.get_messages(server, &name, seqs);
         let (stream, now, mut content) = (&mut self.streams[stream], self.network.stamp(), Vec::new());
         for (op, reply) in ops.into_iter().zip(replies) {
             let json = reply.ok_or("no answer")?.json();
@@ -161,6 +170,18 @@ impl World {
             stream.history.finish(op, now, answer);
         }
         Ok(content)
+    }
+
+    /// Asks for them all at once through that server.
+    pub(super) fn get_messages(
+        &mut self,
+        server: usize,
+        stream: &str,
+        seqs: RangeInclusive<u64>,
+    ) -> Vec<Option<Reply>> {
+        let get =
+            |seq| (format!("$JS.API.STREAM.MSG.GET.{stream}"), String::new(), json!({ "seq": seq }).to_string().into());
+        self.exchange((server, APP), &Vec::from_iter(seqs.map(get)))
     }
 
     /// Empties the streams, and ends the servers: leaders and followers alike have let go of messages, ids and space.

@@ -25,6 +25,8 @@ pub(super) struct Client {
 pub(super) struct Reply {
     /// The number that [`Client::request`] gave, unless it is a consumer's message.
     pub(super) request: Option<u64>,
+    /// Of the subscription that it came by.
+    pub(super) sid: usize,
     pub(super) subject: String,
     pub(super) reply: String,
     pub(super) headers: Vec<u8>,
@@ -35,6 +37,11 @@ impl Reply {
     /// `Null` for a status, such as "no responders".
     pub(super) fn json(&self) -> Value {
         serde_json::from_slice(&self.payload).unwrap_or_default()
+    }
+
+    /// The number of a consumer's message.
+    pub(super) fn stream_seq(&self) -> Option<u64> {
+        self.reply.split('.').nth(5)?.parse().ok()
     }
 }
 
@@ -48,9 +55,9 @@ impl Client {
         Self { socket, input: Vec::new(), number: 0, id, is_lost: false }
     }
 
-    /// Beside its inbox, and only once.
-    pub(super) fn subscribe(&self, network: &mut Network, subject: &str) {
-        network.send(self.socket, format!("SUB {subject} 2\r\n").into_bytes());
+    /// Beside its inbox, whose `sid` is 1.
+    pub(super) fn subscribe(&self, network: &mut Network, subject: &str, sid: usize) {
+        network.send(self.socket, format!("SUB {subject} {sid}\r\n").into_bytes());
     }
 
     pub(super) fn close(self, network: &mut Network) {
@@ -59,13 +66,17 @@ impl Client {
 
     pub(super) fn request(&mut self, network: &mut Network, subject: &str, headers: &str, payload: &[u8]) -> u64 {
         self.number += 1;
-        let (inbox, total) = (format!("_INBOX.{}.{}", self.id, self.number), headers.len() + payload.len());
+        self.publish(network, subject, &format!("_INBOX.{}.{}", self.id, self.number), headers, payload);
+        self.number
+    }
+
+    pub(super) fn publish(&self, network: &mut Network, subject: &str, inbox: &str, headers: &str, payload: &[u8]) {
+        let total = headers.len() + payload.len();
         let line = match headers.len() {
             0 => format!("PUB {subject} {inbox} {total}\r\n"),
             bytes => format!("HPUB {subject} {inbox} {bytes} {total}\r\n{headers}"),
         };
         network.send(self.socket, [line.as_bytes(), payload, b"\r\n"].concat());
-        self.number
     }
 
     pub(super) fn last_request(&self) -> u64 {
@@ -85,11 +96,11 @@ impl Client {
         loop {
             let begin = memchr::memmem::find(&self.input, b"\r\n")? + 2;
             let line = String::from_utf8_lossy(&self.input[..begin]).into_owned();
-            let number = |text: &str| text.parse::<usize>().expect("a size");
-            let (subject, reply, header_bytes, total) = match &Vec::from_iter(line.split_whitespace())[..] {
-                ["MSG", subject, _, reply @ .., total] => (*subject, reply.concat(), 0, number(total)),
-                ["HMSG", subject, _, reply @ .., headers, total] => {
-                    (*subject, reply.concat(), number(headers), number(total))
+            let number = |text: &str| text.parse::<usize>().expect("a number");
+            let (subject, sid, reply, header_bytes, total) = match &Vec::from_iter(line.split_whitespace())[..] {
+                ["MSG", subject, sid, reply @ .., total] => (*subject, number(sid), reply.concat(), 0, number(total)),
+                ["HMSG", subject, sid, reply @ .., headers, total] => {
+                    (*subject, number(sid), reply.concat(), number(headers), number(total))
                 }
                 other => {
                     assert!(matches!(other.first(), Some(&("INFO" | "PING"))), "a client is sent {line:?}");
@@ -104,7 +115,7 @@ impl Client {
             let (headers, payload) = (headers.to_vec(), payload.to_vec());
             self.input.drain(..begin + total + 2);
             let request = subject.strip_prefix("_INBOX.").and_then(|rest| rest.split_once('.')?.1.parse().ok());
-            return Some(Reply { request, subject: subject.to_owned(), reply, headers, payload });
+            return Some(Reply { request, sid, subject: subject.to_owned(), reply, headers, payload });
         }
     }
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::client::{APP, Client, Reply};
 use super::network::{Event, Network, Owner};
 use super::server::Server;
-use super::streams::{CONSUMER, Kind, SUBJECTS, Stream};
+use super::streams::{CONSUMER, KEYS, Kind, SUBJECTS, Stream};
 use super::{MS, SECOND};
 use crate::verify::{Answer, Filter, OpId, Publish, Query, Request};
 
@@ -176,7 +176,7 @@ impl Worker {
             }
             Awaited::Message => stream.found(&json),
             Awaited::Delivery if reply.request.is_none() => {
-                let seq = reply.reply.split('.').nth(5).and_then(|it| it.parse().ok()).expect("an ack subject has it");
+                let seq = reply.stream_seq().expect("an ack subject has it");
                 self.follow_up = Some((pending.stream, FollowUp::Ack { seq, subject: reply.reply.clone() }));
                 Some(Answer::Messages(vec![stream.history.recognise(
                     seq,
@@ -193,12 +193,14 @@ impl Worker {
 }
 
 fn random_request(stream: &Stream, rng: &mut fastrand::Rng) -> Request {
-    let subject = rng.u32(..SUBJECTS);
+    let has_jobs = matches!(stream.kind, Kind::Jobs { .. });
+    let subject = rng.u32(..if has_jobs { KEYS } else { SUBJECTS });
     let last = stream.last_seqs[subject as usize];
     let publish = Publish { subject, padding_bytes: rng.usize(..200), has_id: rng.bool(), ..Publish::default() };
     match rng.u8(..8) {
         0 => Request::Read(Query::At(rng.u64(1..=last + 1))),
         1 => Request::Read(Query::Last(Filter::one(subject))),
+        _ if has_jobs => Request::Publish(Publish { key: rng.u32(..KEYS).checked_sub(1), ..publish }),
         2 | 3 if stream.kind == Kind::Bucket => {
             Request::Publish(Publish { expected: Some(last), has_id: false, ..publish })
         }

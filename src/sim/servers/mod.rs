@@ -15,19 +15,25 @@
 //! - durable consumers stay, also where their streams are in memory;
 //! - when streams are empty and their ids have expired, no replica holds either, in memory or on disk.
 //!
-//! Clustered NATS Streaming has runs of its own (`channels`), since a node has no JetStream; so has MQTT (`devices`). A server with an older binary is
-//! imitated by the version that it tells; `tools/upgrade.py` takes the real one.
+//! Clustered NATS Streaming has runs of its own (`channels`), since a node has no JetStream; so have MQTT (`devices`) and
+//! work queues with order per key and dead letters (`jobs`). A server with an older binary is imitated by the version that it
+//! tells; `tools/upgrade.py` takes the real one.
 //!
 //! `broken` shows that the checks notice a broken rule of the meta layer.
 //!
 //! A seed decides everything (see [`super::seeds`]). A failure prints the last log lines of all servers, and
 //! `LEAT_SIM_TRACE=1` all of them (`journal`). For many seeds: `tools/sim-long.py sim::servers`.
 
+macro_rules! steps {
+    ($($name:ident),* $(,)?) => { &[$((stringify!($name), operator::$name)),*] };
+}
+
 mod broken;
 mod channels;
 mod checks;
 mod client;
 mod devices;
+mod jobs;
 mod journal;
 mod load;
 mod network;
@@ -51,10 +57,6 @@ const SECOND: u64 = 1_000 * MS;
 
 /// A step of the operator, with its name.
 type Step = (&'static str, fn(&mut World));
-
-macro_rules! steps {
-    ($($name:ident),* $(,)?) => { &[$((stringify!($name), operator::$name)),*] };
-}
 
 const FAULTS: &[Step] = steps![end_minority, isolate_minority, freeze, reset_connections, kill_all, cut_power_of_all];
 const UPKEEP: &[Step] = steps![roll_out, replace_disk, create_or_delete, scale_stream, step_down, add_or_remove_server];
@@ -199,6 +201,11 @@ fn mqtt() {
         world.run_for(5 * SECOND);
         world.check_devices();
     }
+}
+
+#[test]
+fn ordered_jobs_and_dead_letters() {
+    seeds(2).for_each(|seed| jobs::simulate(seed, 4));
 }
 
 #[test]

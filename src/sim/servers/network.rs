@@ -16,6 +16,7 @@ pub(super) enum Event {
     Topology,
     Worker(usize),
     Device(usize),
+    Hand(usize),
     Publisher,
     Witness,
 }
@@ -30,6 +31,7 @@ pub(super) enum Owner {
     Shard { server: usize, shard: usize, slot: ConnSlot },
     Worker(usize),
     Device(usize),
+    Hand(usize),
     Publisher,
     Nobody,
 }

@@ -25,19 +25,24 @@ pub(super) enum Routes {
 impl World {
     /// A new cluster with a few streams.
     pub(super) fn found(&mut self, routes: Routes) {
+        self.found_servers(routes, |rng| [3, 3, 3, 4, 5, 5][rng.usize(..6)]);
+        self.create_stream(Kind::Log, 3);
+        (0..2).for_each(|_| self.create_any_stream());
+        self.heal();
+    }
+
+    /// A new cluster without any, with as many members as `choose_count` says.
+    pub(super) fn found_servers(&mut self, routes: Routes, choose_count: impl FnOnce(&mut fastrand::Rng) -> usize) {
         if routes == Routes::ToSeed {
             let seed = self.add_server(Vec::new());
             self.servers[seed].settings.service = Service::Nothing;
             self.start(seed);
         }
-        let count = [3, 3, 3, 4, 5, 5][self.rng().usize(..6)];
+        let count = choose_count(self.rng());
         let routes = if routes == Routes::ToSeed { vec![0] } else { Vec::from_iter(0..count) };
         self.members = (0..count).map(|_| self.add_server(routes.clone())).collect();
         self.heal();
         self.await_meta_group();
-        self.create_stream(Kind::Log, 3);
-        (0..2).for_each(|_| self.create_any_stream());
-        self.heal();
     }
 
     /// Waits until the meta group has all members, and no others.
@@ -67,7 +72,7 @@ impl World {
         [1, 2, 3, 3, 3, 5][self.rng().usize(..6)].min(self.members.len())
     }
 
-    fn create_stream(&mut self, kind: Kind, replicas: usize) -> usize {
+    pub(super) fn create_stream(&mut self, kind: Kind, replicas: usize) -> usize {
         let mut stream = Stream::new(format!("S{}", self.streams.len()), kind, replicas);
         self.note(format_args!("create {}: {kind:?}, {replicas} replicas", stream.name));
         let call = format!("STREAM.CREATE.{}", stream.name);
@@ -112,10 +117,14 @@ impl World {
     }
 
     fn delete_stream(&mut self, stream: usize) {
-        let call = format!("STREAM.DELETE.{}", self.streams[stream].name);
-        self.note(&call);
         self.streams[stream].allow_loss(u64::MAX);
         self.streams[stream].is_deleted = true;
+        self.delete_stream_named(&self.streams[stream].name.clone());
+    }
+
+    pub(super) fn delete_stream_named(&mut self, name: &str) {
+        let call = format!("STREAM.DELETE.{name}");
+        self.note(&call);
         // An earlier attempt may have been carried out.
         let is_gone = |error: String| if error.contains("10059") { Ok(Value::Null) } else { Err(error) };
         self.insist(&call, |world| world.ask(APP, &call, &Value::Null).or_else(is_gone));
@@ -450,7 +459,8 @@ pub(super) fn upgrade(world: &mut World) {
     world.servers.iter_mut().for_each(|server| server.settings.version = ClusterVersion::LATEST);
     roll_out(world);
     world.heal();
-    world.insist("the version", |world| world.journal.has("version is now 2").then_some(()).ok_or_else(String::new));
+    let line = format!("version is now {}", ClusterVersion::LATEST);
+    world.insist("the version", |world| world.journal.has(&line).then_some(()).ok_or_else(String::new));
     world.run_for(2 * SECOND);
     world.version = ClusterVersion::LATEST;
 }

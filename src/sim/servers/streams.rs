@@ -6,11 +6,15 @@ use data_encoding::BASE64;
 use serde_json::{Value, json};
 
 use super::SECOND;
-use crate::verify::{self, Answer, History, Level, OpId, Retention, Seen};
+use crate::verify::{self, Answer, History, Jobs, Level, OpId, Retention, Seen};
 
 /// The durable consumer of each stream.
 pub(super) const CONSUMER: &str = "worker";
+/// Its subject and its queue group, if it pushes.
+pub(super) const CREW: &str = "crew";
 pub(super) const SUBJECTS: u32 = 3;
+/// A queue with order per key has so many instead.
+pub(super) const KEYS: u32 = 8;
 /// Longer than any fault lasts, so that each message which is sent again is a duplicate.
 pub(super) const DUPLICATE_WINDOW: u64 = 90 * SECOND;
 const NO_MESSAGE: u64 = 10037;
@@ -25,6 +29,12 @@ pub(super) enum Kind {
     WorkQueue,
     /// A log in memory.
     Memory,
+    /// A work queue with order per key and dead letters, which only the crew of `jobs` works off.
+    Jobs {
+        jobs: Jobs,
+        is_pushed: bool,
+        max_ack_pending: u32,
+    },
 }
 
 pub(super) struct Stream {
@@ -44,13 +54,20 @@ pub(super) struct Stream {
     /// When that fault was over.
     promises_from: u64,
     /// The last number that clients know of each subject.
-    pub(super) last_seqs: [u64; SUBJECTS as usize],
+    pub(super) last_seqs: [u64; KEYS as usize],
+}
+
+impl Kind {
+    fn is_work_queue(self) -> bool {
+        matches!(self, Self::WorkQueue | Self::Jobs { .. })
+    }
 }
 
 impl Stream {
     pub(super) fn new(name: String, kind: Kind, replicas: usize) -> Self {
-        let retention = if kind == Kind::WorkQueue { Retention::WorkQueue } else { Retention::Limits };
-        let config = verify::Config { retention, max_msgs_per_subject: (kind == Kind::Bucket).then_some(1) };
+        let retention = if kind.is_work_queue() { Retention::WorkQueue } else { Retention::Limits };
+        let jobs = if let Kind::Jobs { jobs, .. } = kind { Some(jobs) } else { None };
+        let config = verify::Config { retention, max_msgs_per_subject: (kind == Kind::Bucket).then_some(1), jobs };
         Self {
             history: History::new(&name, config),
             name,
@@ -71,12 +88,24 @@ impl Stream {
             "name": self.name,
             "subjects": [format!("{}.*", self.name)],
             "num_replicas": self.replicas,
-            "retention": if self.kind == Kind::WorkQueue { "workqueue" } else { "limits" },
+            "retention": if self.kind.is_work_queue() { "workqueue" } else { "limits" },
             "storage": if self.kind == Kind::Memory { "memory" } else { "file" },
             "max_msgs_per_subject": if self.kind == Kind::Bucket { 1 } else { -1 },
             "max_age": 1800 * SECOND,
             "duplicate_window": DUPLICATE_WINDOW,
         })
+    }
+
+    pub(super) fn consumer_config(&self) -> Value {
+        let mut config = json!({ "durable_name": CONSUMER, "ack_policy": "explicit", "ack_wait": 2 * SECOND });
+        self.history.add_job_settings(&mut config);
+        if let Kind::Jobs { is_pushed, max_ack_pending, .. } = self.kind {
+            config["max_ack_pending"] = max_ack_pending.into();
+            if is_pushed {
+                (config["deliver_subject"], config["deliver_group"]) = (CREW.into(), CREW.into());
+            }
+        }
+        config
     }
 
     /// Whether these servers have a majority of its replicas.

@@ -96,7 +96,7 @@ fn call_witness(world: &mut World, max_ack_pending: i64) -> usize {
     let client = Client::connect(&mut world.network, &mut world.servers[own], APP, Owner::Nobody);
     let republish = json!({"src": STREAM, "dest": COPY});
     let stream = json!({"name": STREAM, "num_replicas": 3, "allow_direct": true, "republish": republish});
-    client.subscribe(&mut world.network, "jobs");
+    client.subscribe(&mut world.network, "jobs", 2);
     world.insist("a stream", |world| world.ask(APP, "STREAM.CREATE.W", &stream));
     for (name, subject) in [("push", "jobs"), ("pull", "")] {
         let consumer = json!({"stream_name": STREAM, "config": {

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::channels::Publisher;
 use super::client::{Client, Reply};
 use super::devices::Device;
+use super::jobs::Hand;
 use super::journal::{self, Journal};
 use super::load::{Scene, Worker};
 use super::network::{Event, Network, Owner};
@@ -42,6 +43,7 @@ pub(super) struct World {
     pub(super) publisher: Publisher,
     pub(super) witness: Option<Witness>,
     pub(super) devices: Vec<Device>,
+    pub(super) hands: Vec<Hand>,
     topology: Topology,
     workers: Vec<Worker>,
 }
@@ -65,6 +67,7 @@ impl World {
             publisher: Publisher::default(),
             witness: None,
             devices: Vec::new(),
+            hands: Vec::new(),
             topology: Topology::default(),
             workers: (0..WORKERS).map(|_| Worker::default()).collect(),
         }
@@ -113,10 +116,12 @@ impl World {
                 Owner::Shard { server, shard, slot } => servers[server].socket_is_ready(network, shard, slot),
                 Owner::Worker(index) => work(index, network, servers),
                 Owner::Device(index) => self.devices[index].act(network, servers),
+                Owner::Hand(index) => self.hands[index].act(network, servers, streams),
                 Owner::Publisher => self.publisher.act(network, servers),
                 Owner::Nobody => {}
             },
             Event::Device(index) => self.devices[index].act(network, servers),
+            Event::Hand(index) => self.hands[index].act(network, servers, streams),
             Event::Publisher => self.publisher.act(network, servers),
             Event::Witness => self.witness.iter_mut().for_each(|witness| witness.act(network)),
             Event::Worker(index) => work(index, network, servers),

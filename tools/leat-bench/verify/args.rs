@@ -41,7 +41,7 @@ pub(crate) struct Verify {
     /// seen whole or not at all, removals and acknowledgements that outlast a kill
     #[arg(long)]
     pub(crate) strict: bool,
-    /// Only these workloads, separated by commas [default: all but copies and mqtt]
+    /// Only these workloads, separated by commas [default: all but copies, mqtt and jobs]
     #[arg(long, value_name = "NAMES", value_enum, value_delimiter = ',')]
     pub(crate) only: Vec<Workload>,
     /// Go on after a violation, and report the first of each kind
@@ -70,6 +70,8 @@ pub(crate) enum Workload {
     Copies,
     /// Persistent sessions of MQTT at QoS 1 and 2, and retained messages; needs --binary or --mqtt-urls
     Mqtt,
+    /// A work queue with order per key and dead letters; skipped if the server has none
+    Jobs,
 }
 
 impl Workload {
@@ -83,8 +85,9 @@ impl Verify {
     /// The workloads to run, each once.
     pub(crate) fn workloads(&self) -> Vec<Workload> {
         let all = Workload::value_variants().iter().copied();
-        let is_default =
-            |workload: &Workload| self.only.is_empty() && !matches!(workload, Workload::Copies | Workload::Mqtt);
+        let is_default = |workload: &Workload| {
+            self.only.is_empty() && !matches!(workload, Workload::Copies | Workload::Mqtt | Workload::Jobs)
+        };
         all.filter(|workload| is_default(workload) || self.only.contains(workload)).collect()
     }
 }

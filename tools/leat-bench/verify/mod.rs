@@ -160,10 +160,17 @@ impl Run<'_> {
     }
 
     async fn rounds(&self) -> Outcome<()> {
-        let (begin, prefix) = (Instant::now(), format!("VERIFY_{:06x}", fastrand::u32(..1 << 24)));
-        let mut seed = self.seed;
+        let (prefix, mut workloads) = (format!("VERIFY_{:06x}", fastrand::u32(..1 << 24)), self.verify.workloads());
+        if workloads.contains(&Workload::Jobs) && !self.has_ordered_jobs(&prefix).await? {
+            workloads.retain(|workload| *workload != Workload::Jobs);
+            self.report.borrow_mut().unsupported.push(Workload::Jobs);
+        }
+        if workloads.is_empty() {
+            return Ok(());
+        }
+        let (begin, mut seed) = (Instant::now(), self.seed);
         loop {
-            let mut round = Round::plan(&self.target, &prefix, seed, &self.verify.workloads());
+            let mut round = Round::plan(&self.target, &prefix, seed, &workloads);
             self.streams.borrow_mut().extend(round.streams.iter().cloned());
             self.fleets.borrow_mut().extend(round.fleet.clone());
             let (streams, time) = (self.streams.borrow().clone(), self.duration.saturating_sub(begin.elapsed()));
@@ -178,6 +185,18 @@ impl Run<'_> {
             }
             seed = seed.wrapping_add(1);
         }
+    }
+
+    /// nats-server takes the settings of the workload `jobs` and ignores them, which shows only in the info of a consumer.
+    async fn has_ordered_jobs(&self, prefix: &str) -> Outcome<bool> {
+        let stream =
+            Round::plan(&self.target, &format!("{prefix}_probe"), self.seed, &[Workload::Jobs]).streams.remove(0);
+        self.streams.borrow_mut().push(Rc::clone(&stream));
+        round::create(&stream, &mut fastrand::Rng::new()).await?;
+        let is_heeded = round::create_workers(&stream).await?;
+        round::delete(&stream).await?;
+        self.streams.borrow_mut().clear();
+        Ok(is_heeded)
     }
 
     /// Audits and checks all streams, and deletes those that have served. Histories are checked even if the round has
@@ -266,9 +285,10 @@ impl Run<'_> {
     fn conclude(self, outcome: Outcome<()>) -> Outcome<Verdict> {
         self.target.shut_down();
         let report = self.report.into_inner();
-        if report.rounds > 0 && self.options.json {
+        let has_content = report.rounds > 0 || !report.unsupported.is_empty();
+        if has_content && self.options.json {
             println!("{:#}", report.as_json());
-        } else if report.rounds > 0 {
+        } else if has_content {
             print!("{report}");
         }
         if let Some(folder) = self.target.folder() {

@@ -29,6 +29,8 @@ pub(super) struct Report {
     pub(super) lost: usize,
     pub(super) longest_recovery: Option<Duration>,
     counts: BTreeMap<Workload, Counts>,
+    /// The workloads that were skipped, since the server lacks what they check.
+    pub(super) unsupported: Vec<Workload>,
     /// The first violation of each promise by each workload.
     findings: BTreeMap<(Workload, Promise), Finding>,
     /// The same for `mqtt`, with the name and the seed of the fleet.
@@ -70,6 +72,7 @@ impl Report {
             lost: 0,
             longest_recovery: None,
             counts,
+            unsupported: Vec::new(),
             findings,
             mqtt_findings: BTreeMap::new(),
         }
@@ -92,7 +95,7 @@ impl Report {
         for exchange in stream.history.borrow().exchanges() {
             match exchange {
                 // Some acknowledgements ask for no answer.
-                (Request::Ack(..), _) => {}
+                (Request::Ack(..) | Request::Term(..) | Request::Nak(..), _) => {}
                 (_, None) => counts.unknown += 1,
                 (Request::Publish(_), Some(Answer::Stored(_))) => counts.stored += 1,
                 (Request::Publish(_), _) => counts.refused += 1,
@@ -180,6 +183,7 @@ impl Report {
             "external_faults": self.external_faults, "lost": self.lost,
             "longest_recovery_s": self.longest_recovery.map(|time| time.as_secs_f64()),
             "replicas": self.replicas, "workloads": workloads, "violations": violations.collect::<Vec<_>>(),
+            "unsupported": Vec::from_iter(self.unsupported.iter().map(|workload| workload.name())),
         })
     }
 }
@@ -189,6 +193,9 @@ impl fmt::Display for Report {
         writeln!(f, "workload      stored   refused     reads delivered   unknown")?;
         for (workload, Counts { stored, refused, reads, delivered, unknown }) in &self.counts {
             writeln!(f, "{:<10}{stored:>10}{refused:>10}{reads:>10}{delivered:>10}{unknown:>10}", workload.name())?;
+        }
+        for workload in &self.unsupported {
+            writeln!(f, "{:<10}skipped: the server does not support it", workload.name())?;
         }
         let replicas = if self.replicas > 1 { format!(" --replicas {}", self.replicas) } else { String::new() };
         let again =

@@ -55,7 +55,9 @@ impl Round {
             let mut rng = Rng::with_seed(u64::from(seed) << 8 | workload as u64);
             let storage = storages[rng.usize(..storages.len())];
             let name = format!("{prefix}_{seed}_{}", workload.name());
-            Rc::new(Stream::new(target, name, workload, storage, seed, workload.settings(storage, &mut rng)))
+            let settings = workload.settings(storage, &mut rng);
+            let jobs = (workload == Workload::Jobs).then(|| workloads::jobs::settings(&mut rng));
+            Rc::new(Stream::new(target, name, workload, storage, seed, settings, jobs))
         };
         let streams = workloads.iter().filter(|workload| **workload != Workload::Mqtt).map(stream).collect();
         let fleet = || Rc::new(Fleet::new(target, format!("{prefix}_{seed}_mqtt"), seed));
@@ -73,9 +75,11 @@ impl Round {
     /// streams of earlier rounds too.
     pub(super) async fn run(&mut self, all: &[Rc<Stream>], time: Duration) -> Outcome<()> {
         for stream in &self.streams {
-            let answer = Client::new(stream, &mut self.rng).insist(Client::create_stream).await?;
-            if answer != Answer::Done {
-                return Err(Failure::new(format!("cannot create the stream {}: {answer}", stream.config())));
+            create(stream, &mut self.rng).await?;
+            if let Some(name) = stream.dead_letters() {
+                create_workers(stream).await?;
+                let created = Client::new(stream, &mut self.rng).insist(Client::create_target).await;
+                created.map_err(|failure| Failure::new(format!("cannot create the stream {name}: {failure}")))?;
             }
             if stream.workload == Workload::Copies {
                 let created = Client::new(stream, &mut self.rng).insist(Client::create_copies).await;
@@ -101,7 +105,10 @@ impl Round {
         if let Some(fleet) = &self.fleet {
             fleet.start(&mut self.rng, &mut tasks);
         }
-        let names = |streams: &[Rc<Stream>]| Vec::from_iter(streams.iter().map(|it| &it.name).chain(&of_mqtt).cloned());
+        let names = |streams: &[Rc<Stream>]| {
+            let own = streams.iter().map(|it| &it.name).chain(&of_mqtt).cloned();
+            Vec::from_iter(own.chain(streams.iter().filter_map(|it| it.dead_letters())))
+        };
         match &self.target.fault_command {
             Some(command) => {
                 sleep(LOAD_BEFORE_COMMAND + Duration::from_millis(self.rng.u64(UPTIME_MS))).await;
@@ -154,18 +161,29 @@ impl Round {
     }
 }
 
-/// Reads all of a stream or of its copies, so that the history shows whatever is missing, changed or back. Each
-/// replica is read, while it leads.
+pub(super) async fn create(stream: &Rc<Stream>, rng: &mut Rng) -> Outcome<()> {
+    match Client::new(stream, rng).insist(Client::create_stream).await? {
+        Answer::Done => Ok(()),
+        answer => Err(Failure::new(format!("cannot create the stream {}: {answer}", stream.config()))),
+    }
+}
+
+/// Creates the consumer of the workload `jobs`, and returns whether the server heeds its settings.
+pub(super) async fn create_workers(stream: &Rc<Stream>) -> Outcome<bool> {
+    let created = Client::new(stream, &mut Rng::new()).insist(Client::create_workers).await;
+    created.map_err(|failure| Failure::new(format!("cannot create the consumer of {}: {failure}", stream.name)))
+}
+
+/// Reads all of a stream or of its copies, and its dead letters, so that the history shows whatever is missing, changed
+/// or back.
 pub(super) async fn audit(stream: &Rc<Stream>) -> Outcome<()> {
-    if stream.target.replicas == 1 {
-        return read(stream).await;
-    }
-    for server in cluster::await_current(&stream.target, &stream.name).await? {
-        cluster::make_leader(&stream.target, &stream.name, &server).await?;
-        stream.is_at_rest.set(true);
-        read(stream).await?;
-    }
-    Ok(())
+    let read_all = async |client: &mut Client| match stream.workload {
+        Workload::Copies => client.read_copies().await,
+        _ => client.scan(Filter::All).await,
+    };
+    read_replicas(stream, &stream.name, read_all).await?;
+    let Some(name) = stream.dead_letters() else { return Ok(()) };
+    read_replicas(stream, &name, async |client| client.read_dead_letters(&name).await).await
 }
 
 /// Audits a fleet with each replica of its sessions as the leader. On servers of others, that would disturb their clients.
@@ -182,13 +200,25 @@ pub(super) async fn audit_fleet(target: &Target, fleet: &Rc<Fleet>) -> Outcome<(
     Ok(())
 }
 
-async fn read(stream: &Rc<Stream>) -> Outcome<()> {
-    let read_all = async |client: &mut Client| match stream.workload {
-        Workload::Copies => client.read_copies().await,
-        _ => client.scan(Filter::All).await,
+/// Has a client of `stream` read each replica of the stream with this name, while that leads.
+async fn read_replicas(
+    stream: &Rc<Stream>,
+    name: &str,
+    read_all: impl AsyncFn(&mut Client) -> Outcome<()>,
+) -> Outcome<()> {
+    let read = async || {
+        let outcome = Client::new(stream, &mut Rng::new()).insist(&read_all).await;
+        outcome.map_err(|failure| Failure::new(format!("cannot read the stream {name}: {failure}")))
     };
-    let outcome = Client::new(stream, &mut Rng::new()).insist(read_all).await;
-    outcome.map_err(|failure| Failure::new(format!("cannot read the stream {}: {failure}", stream.name)))
+    if stream.target.replicas == 1 {
+        return read().await;
+    }
+    for server in cluster::await_current(&stream.target, name).await? {
+        cluster::make_leader(&stream.target, name, &server).await?;
+        stream.is_at_rest.set(true);
+        read().await?;
+    }
+    Ok(())
 }
 
 /// Deletes a stream, and its copies.

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use leat::verify::{Answer, Config, ConsumerId, Filter, History, Level, OpId, Query, Request, Retention, Time};
+use leat::verify::{Answer, Config, ConsumerId, Filter, History, Jobs, Level, OpId, Query, Request, Retention, Time};
 use serde_json::{Value, json};
 
 use super::args::Workload;
@@ -52,6 +52,7 @@ impl Stream {
         storage: Storage,
         seed: u32,
         mut settings: Value,
+        jobs: Option<Jobs>,
     ) -> Stream {
         match storage {
             Storage::File => settings["storage"] = "file".into(),
@@ -67,7 +68,7 @@ impl Stream {
             _ => Retention::Limits,
         };
         let max_msgs_per_subject = settings["max_msgs_per_subject"].as_u64().map(|count| count as usize);
-        let history = RefCell::new(History::new(&name, Config { retention, max_msgs_per_subject }));
+        let history = RefCell::new(History::new(&name, Config { retention, max_msgs_per_subject, jobs }));
         let (target, consumers, is_busy) = (Rc::clone(target), RefCell::default(), Cell::new(true));
         Stream {
             name,
@@ -89,6 +90,11 @@ impl Stream {
     /// Whether each acknowledged message is looked for on each replica. Only `log` removes none.
     pub(super) fn counts_losses(&self) -> bool {
         self.workload == Workload::Log && self.target.fault_command.is_some()
+    }
+
+    /// The name of the stream for its dead letters, if it has any.
+    pub(super) fn dead_letters(&self) -> Option<String> {
+        (self.workload == Workload::Jobs).then(|| self.history.borrow().target())
     }
 
     /// Notes the acknowledgement of a message that was sent at this time.

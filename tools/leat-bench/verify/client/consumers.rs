@@ -3,14 +3,15 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use leat::verify::{Answer, ConsumerId, Filter, Request, Seen};
+use leat::verify::{Answer, ConsumerId, Filter, Request, Seen, TERM};
 use serde_json::{Value, json};
 
 use super::{Client, unexpected};
 use crate::connection::{Message, TIMEOUT};
 use crate::failure::Outcome;
+use crate::verify::args::Workload;
 
-const ACK_WAIT: Duration = Duration::from_millis(500);
+pub(in crate::verify) const ACK_WAIT: Duration = Duration::from_millis(500);
 const FETCH_EXPIRES: Duration = Duration::from_millis(50);
 
 /// Longest wait for what a consumer that has been deleted may never send.
@@ -40,10 +41,11 @@ pub(in crate::verify) enum Reply {
 impl Client {
     /// Creates a consumer, or changes its filter.
     pub(in crate::verify) async fn configure(&mut self, consumer: ConsumerId, filter: &Filter) -> Outcome<Answer> {
-        let config = json!({
-            "durable_name": format!("c{consumer}"), "ack_policy": "explicit", "ack_wait": ACK_WAIT.as_nanos() as u64,
+        let mut config = json!({
+            "durable_name": consumer_name(consumer), "ack_policy": "explicit", "ack_wait": ACK_WAIT.as_nanos() as u64,
             "filter_subjects": self.stream.patterns(filter),
         });
+        self.stream.history.borrow().add_job_settings(&mut config);
         let body = json!({"stream_name": self.stream.name, "config": config});
         self.change(Request::Configure(consumer, filter.clone()), &self.call("CREATE", consumer), &body).await
     }
@@ -84,17 +86,17 @@ impl Client {
     ) -> Outcome<()> {
         let mut open = HashMap::new();
         for delivery in deliveries {
-            let reply = choose(&mut self.rng);
-            let word = match reply {
-                Reply::AckSync | Reply::Ack => "+ACK",
-                Reply::Term => "+TERM",
-                Reply::Nak => "-NAK",
+            let (reply, seq) = (choose(&mut self.rng), delivery.seen.seq);
+            let (request, word) = match reply {
+                Reply::AckSync | Reply::Ack => (Request::Ack(consumer, seq), "+ACK"),
+                Reply::Term => (Request::Term(consumer, seq), TERM),
+                Reply::Nak => (Request::Nak(consumer, seq), "-NAK"),
                 Reply::Nothing => continue,
             };
-            let op = (reply != Reply::Nak).then(|| self.begin(Request::Ack(consumer, delivery.seen.seq)));
+            let op = self.begin(request);
             let inbox = (reply == Reply::AckSync).then(|| self.connection().reply_inbox());
             self.connection().publish(&delivery.reply, inbox.as_ref(), "", word.as_bytes());
-            open.extend(inbox.map(|inbox| inbox.number).zip(op));
+            open.extend(inbox.map(|inbox| (inbox.number, op)));
         }
         self.connection().write().await?;
         while !open.is_empty() {
@@ -119,16 +121,21 @@ impl Client {
                 progress = Instant::now();
                 continue;
             }
-            let info = self.api(&self.call("INFO", consumer), &Value::Null).await?;
-            if !info["error"].is_null() {
-                return Err(unexpected(&info));
+            if self.stream.workload == Workload::Jobs && !self.let_jobs_leave().await? {
+                continue;
             }
+            let info = self.consumer_info(consumer).await?;
             if info["num_pending"] == 0 && info["num_ack_pending"] == 0 {
                 break;
             }
         }
         self.stream.finish(op, Answer::Done);
         Ok(())
+    }
+
+    pub(super) async fn consumer_info(&mut self, consumer: ConsumerId) -> Outcome<Value> {
+        let info = self.api(&self.call("INFO", consumer), &Value::Null).await?;
+        if info["error"].is_null() { Ok(info) } else { Err(unexpected(&info)) }
     }
 
     /// Reads the numbers in the reply subject of a delivery, which has one of two forms.
@@ -145,6 +152,10 @@ impl Client {
     }
 
     fn call(&self, verb: &str, consumer: ConsumerId) -> String {
-        format!("CONSUMER.{verb}.{}.c{consumer}", self.stream.name)
+        format!("CONSUMER.{verb}.{}.{}", self.stream.name, consumer_name(consumer))
     }
+}
+
+pub(super) fn consumer_name(consumer: ConsumerId) -> String {
+    format!("c{consumer}")
 }

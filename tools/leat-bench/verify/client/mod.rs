@@ -5,6 +5,7 @@
 
 mod consumers;
 mod copies;
+mod jobs;
 mod reads;
 mod writes;
 
@@ -15,7 +16,8 @@ use leat::verify::{Answer, OpId, Request};
 use serde_json::Value;
 use tokio::time::sleep;
 
-pub(super) use self::consumers::Reply;
+pub(super) use self::consumers::{ACK_WAIT, Reply};
+pub(super) use self::jobs::WORKERS;
 pub(super) use self::reads::message_in;
 use super::stream::Stream;
 use crate::connection::{Connection, TIMEOUT};
@@ -87,9 +89,12 @@ impl Client {
         outcome_of(&answer)
     }
 
-    /// Deletes the stream, if it exists.
+    /// Deletes the stream and that of its dead letters, if they exist.
     pub(super) async fn delete_stream(&mut self) -> Outcome<()> {
-        self.api(&format!("STREAM.DELETE.{}", self.stream.name), &Value::Null).await.map(drop)
+        for name in [self.stream.name.clone()].into_iter().chain(self.stream.dead_letters()) {
+            self.api(&format!("STREAM.DELETE.{name}"), &Value::Null).await?;
+        }
+        Ok(())
     }
 
     /// The largest message that the server takes.
@@ -118,7 +123,8 @@ impl Client {
     /// A request to the API that changes something.
     async fn change(&mut self, request: Request, call: &str, body: &Value) -> Outcome<Answer> {
         let target = Rc::clone(&self.stream.target);
-        let is_setting = matches!(request, Request::Limit(_) | Request::Configure(..));
+        let is_setting =
+            matches!(request, Request::Limit(_) | Request::Configure(..) | Request::OpenTarget | Request::CloseTarget);
         let _no_faults = if is_setting { Some(target.settings.read().await) } else { None };
         let op = self.begin(request);
         let answer = outcome_of(&self.api(call, body).await?)?;

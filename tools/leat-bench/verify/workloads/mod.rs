@@ -3,6 +3,7 @@
 //! Workloads only act. Whether the answers are right is decided afterwards, from the history.
 
 mod consumers;
+pub(super) mod jobs;
 mod kv;
 mod limits;
 mod log;
@@ -34,7 +35,7 @@ impl Workload {
             Workload::Log => json!({"allow_atomic": storage != Storage::Async}),
             Workload::Limits => limits::settings(rng),
             Workload::Rollups => json!({"allow_rollup_hdrs": true}),
-            Workload::Queue => json!({"retention": "workqueue"}),
+            Workload::Queue | Workload::Jobs => json!({"retention": "workqueue"}),
             Workload::Interest => json!({"retention": "interest"}),
             Workload::Copies => json!({"retention": rng.choice(["limits", "workqueue", "interest"])}),
             Workload::Mqtt => unreachable!("it has no stream"),
@@ -62,6 +63,7 @@ pub(super) fn start(stream: &Rc<Stream>, rng: &mut Rng, tasks: &mut JoinSet<()>)
         Workload::Rollups => rollups::start(crew),
         Workload::Queue => consumers::start(crew, consumers::Filters::Disjoint),
         Workload::Interest => consumers::start(crew, consumers::Filters::Overlapping),
+        Workload::Jobs => jobs::start(crew),
         Workload::Copies => crew.add(3, 20, publish_several),
         Workload::Mqtt => unreachable!("it has no stream"),
     }
