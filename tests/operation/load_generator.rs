@@ -273,3 +273,23 @@ fn everyday_workloads_are_compared_over_tls_with_servers_that_are_trusted() {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && said.contains("invalid peer certificate"), "{said}");
 }
+
+/// The program itself fails if the server ignores the order, or a job is out of it or missing.
+#[test]
+fn ordered_queues_are_measured_against_their_baselines() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let output = Command::new(env!("CARGO_BIN_EXE_leat-bench"))
+        .args(["queues", "rate", "parked", "--quiet", "--json", "--scale", "0.005"])
+        .args(["--binary", env!("CARGO_BIN_EXE_leat")])
+        .env("TMPDIR", folder.path())
+        .output()
+        .expect("leat-bench should start");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).expect("the report is JSON");
+    let rows = report["rows"].as_array().expect("a list of rows");
+    for figure in ["rate", "CPU per message"] {
+        assert!(rows.iter().any(|row| row["figure"] == figure && row["ratio"].as_f64() > Some(0.0)), "{report:#}");
+    }
+    assert!(rows.iter().any(|row| row["scenario"] == "parked" && row["unit"] == "B"), "{report:#}");
+    assert_eq!(folder.path().read_dir().expect("the folder stays").count(), 0);
+}

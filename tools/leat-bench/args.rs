@@ -10,6 +10,7 @@ use crate::everyday::args::{Everyday, Workload};
 use crate::js;
 use crate::js::args::StreamOptions;
 use crate::mqtt::args::Mqtt;
+use crate::queues::args::Queues;
 use crate::report::args::ReportOptions;
 use crate::restart::args::Restart;
 use crate::stan::args::Work;
@@ -290,6 +291,9 @@ pub(crate) enum Mode {
     /// Measure MQTT 3.1.1 on Leat, nats-server and mosquitto: rates, CPU time, latency and memory, as a Markdown table.
     /// Starts the servers itself; exits with 1 if the first one fails a scenario
     Mqtt(Mqtt),
+    /// Measure consumers with order per key against their baselines, with three replicas, 1,000 keys and 20 workers: rates,
+    /// CPU time and memory, as a Markdown table. Starts the servers itself
+    Queues(Queues),
     /// A server that does next to nothing, to find the limits of this program
     #[command(hide = true)]
     Sink {
@@ -353,6 +357,7 @@ impl Mode {
             Mode::Restart(_) => "restart",
             Mode::Everyday(_) => "everyday",
             Mode::Mqtt(_) => "mqtt",
+            Mode::Queues(_) => "queues",
             Mode::Sink { .. } => "sink",
         }
     }
@@ -398,6 +403,7 @@ impl Mode {
             | Mode::Aged(_)
             | Mode::Restart(_)
             | Mode::Mqtt(_)
+            | Mode::Queues(_)
             | Mode::Sink { .. } => json!({}),
         }
     }

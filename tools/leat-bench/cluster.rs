@@ -90,6 +90,13 @@ impl Cluster {
         ProcessProbe::new(&Vec::from_iter(self.processes().map(Process::pid)))
     }
 
+    /// Of each server.
+    pub(crate) fn resident_bytes(&self) -> Outcome<Vec<u64>> {
+        let of = |process: &Process| Some(ProcessProbe::new(&[process.pid()]).ok()?.memory()?.resident_bytes);
+        let all: Option<_> = self.processes().map(of).collect();
+        all.ok_or_else(|| Failure::new("cannot read the servers' memory in /proc"))
+    }
+
     /// What all servers have written to disk.
     pub(crate) fn written_bytes(&self) -> Outcome<u64> {
         let bytes: Option<u64> = self.processes().map(Process::written_bytes).sum();
@@ -143,12 +150,23 @@ impl Cluster {
         server: usize,
         requests: impl Iterator<Item = (String, String)>,
     ) -> Outcome<()> {
+        self.request_all_with_headers(server, requests.map(|(subject, body)| (subject, String::new(), body))).await
+    }
+
+    /// The same with a header block, which may be empty, between subject and body.
+    pub(crate) async fn request_all_with_headers(
+        &self,
+        server: usize,
+        requests: impl Iterator<Item = (String, String, String)>,
+    ) -> Outcome<()> {
         let mut connection = self.connect(server).await?;
         let (mut requests, inbox) = (requests.peekable(), connection.subscribe());
         while requests.peek().is_some() {
             let window = Vec::from_iter(requests.by_ref().take(WINDOW));
-            window.iter().for_each(|(subject, body)| connection.publish(subject, Some(&inbox), "", body.as_bytes()));
-            for (subject, _) in window {
+            for (subject, headers, body) in &window {
+                connection.publish(subject, Some(&inbox), headers, body.as_bytes());
+            }
+            for (subject, ..) in window {
                 let answer = connection.receive_any(TIMEOUT).await?;
                 let answer = answer.ok_or_else(|| Failure::new(format!("no answer to {subject}")))?;
                 if !answer.json()?["error"].is_null() {

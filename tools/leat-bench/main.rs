@@ -17,6 +17,7 @@ mod pinger;
 mod process;
 mod procfs;
 mod program;
+mod queues;
 mod report;
 mod restart;
 pub(crate) mod results;

@@ -14,7 +14,7 @@ use crate::procfs::ProcessProbe;
 use crate::results::progress::Progress;
 use crate::results::report;
 use crate::results::stats::hgrm;
-use crate::{aged, everyday, mqtt, restart, sys, verify};
+use crate::{aged, everyday, mqtt, queues, restart, sys, verify};
 
 /// Pairs of runs for a comparison unless told otherwise.
 const ROUNDS_COMPARED: usize = 5;
@@ -51,6 +51,9 @@ pub(crate) fn run(cli: &Cli) -> Outcome<Verdict> {
     }
     if let Some(Mode::Mqtt(args)) = &cli.mode {
         return mqtt::run(&cli.options, args);
+    }
+    if let Some(Mode::Queues(args)) = &cli.mode {
+        return queues::run(&cli.options, args).map(|()| Verdict::Sound);
     }
     let mut options = cli.options.clone();
     let servers = Servers::find(&mut options)?;

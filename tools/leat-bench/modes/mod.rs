@@ -99,6 +99,7 @@ impl Job {
             | Mode::Restart(_)
             | Mode::Everyday(_)
             | Mode::Mqtt(_)
+            | Mode::Queues(_)
             | Mode::Sink { .. } => {
                 return Err(Failure::new(format!("`{}` is not a single piece of work", self.mode.name())));
             }
@@ -201,6 +202,7 @@ pub(crate) fn describe(mode: &Mode, options: &Options) -> String {
         Mode::Restart(_) => "restart".to_owned(),
         Mode::Everyday(_) => "everyday".to_owned(),
         Mode::Mqtt(_) => "mqtt".to_owned(),
+        Mode::Queues(_) => "queues".to_owned(),
         Mode::Sink { .. } => "sink".to_owned(),
     };
     match options.rate {
