@@ -17,6 +17,9 @@ authorization { users: [
       "$JS.API.INFO", "$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.FAILED", "A.allowed" ] } }
 ] }"#;
 
+/// Ends the only delivery of a job as a timeout does, but at once.
+const EXHAUST: &str = r#"-NAK {"delay":1}"#;
+
 struct Queues {
     api: JsApi,
     server: Server,
@@ -186,9 +189,9 @@ fn a_list_shows_the_chosen_ones_and_leaves_a_work_queue_as_it_is() {
     let mut queues = Queues::start(&json!({"retention": "workqueue"}));
     assert_eq!(queues.redrive("list FAILED", 0).stdout, "");
     queues.fail("A.x.1", &[], "+TERM \"bad\" \u{202e}é");
-    queues.fail("B.x.2", &[], "-NAK");
+    queues.fail("B.x.2", &[], EXHAUST);
     queues.api.store("FAILED", 1);
-    queues.fail("A.y.3", &[], "-NAK");
+    queues.fail("A.y.3", &[], EXHAUST);
     let before = queues.api.stream_state("FAILED");
 
     let Finished { stdout, stderr, .. } = queues.redrive("list FAILED", 0);
@@ -247,7 +250,7 @@ fn chosen_ones_go_back_in_order_with_their_own_headers() {
     let mut queues = Queues::start(&json!({"retention": "workqueue"}));
     let headers = ["Trace: 1", "Nats-Msg-Id: first", "Trace: 2", "Leat-Dead-Letter-Subject: B.x"];
     queues.fail("A.1", &headers, "+TERM no");
-    ["B.2", "A.3", "A.4"].iter().for_each(|subject| queues.fail(subject, &[], "-NAK"));
+    ["B.2", "A.3", "A.4"].iter().for_each(|subject| queues.fail(subject, &[], EXHAUST));
     assert_says(&queues.redrive("send FAILED", 2).stderr, &["--all"]);
 
     assert_eq!(queues.redrive("send FAILED --origin A", 0).stdout, "Sent 3 dead letters back\n");
