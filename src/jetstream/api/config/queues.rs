@@ -85,6 +85,7 @@ impl ConsumerConfig {
                     return Err("needs a limit in max_deliver".to_owned());
                 }
                 DEAD_LETTER_ON => settings.dead_letter_on = Some(value.parse()?),
+                COPIED_METADATA => {}
                 _ => return Err(format!("a consumer knows {ORDER_BY}, {DEAD_LETTER} and {DEAD_LETTER_ON}")),
             }
             Ok(())
@@ -163,7 +164,7 @@ impl StreamConfig {
                 (DEAD_LETTERS, "true") => takes = self.check_keeps_dead_letters().map(|()| Some(true))?,
                 (DEAD_LETTERS, "false") => takes = Some(false),
                 (DEAD_LETTERS, _) => return Err("expected `true` or `false`".to_owned()),
-                _ if key == COPIED_METADATA || key.starts_with(OF_MIGRATION) => {}
+                _ if key.starts_with(OF_MIGRATION) => {}
                 _ => return Err(format!("a stream knows {DEAD_LETTERS}")),
             }
             Ok(())
