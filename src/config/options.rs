@@ -218,10 +218,8 @@ pub struct Options {
     pub commit_delay_us: u64,
     /// The start deletes the copies of streams that were set aside.
     pub drops_set_aside: bool,
-    /// How fast accounts and users may publish.
-    pub rates: Rates,
-    /// The settings of work queues, by name.
-    pub policies: Policies,
+    /// What `leat` says of accounts by their names.
+    pub tenants: Tenants,
     /// A message for a queue group stays on the server of its publisher if the group has a member there.
     pub prefers_local_members: bool,
     /// Those that are switched on.
@@ -301,6 +299,15 @@ pub struct ErrorReports {
     pub connect: u32,
     /// To connect to it again.
     pub reconnect: u32,
+}
+
+/// What the block `leat` says of accounts, also of those that JWTs define.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tenants {
+    /// How fast accounts and users may publish.
+    pub rates: Rates,
+    /// The settings of their work queues.
+    pub policies: Policies,
 }
 
 impl Default for Options {
@@ -387,8 +394,7 @@ impl Default for Options {
             machine: Machine::default(),
             commit_delay_us: 0,
             drops_set_aside: false,
-            rates: Rates::default(),
-            policies: Policies::default(),
+            tenants: Tenants::default(),
             prefers_local_members: false,
             feature_flags: Vec::new(),
         }
@@ -701,8 +707,8 @@ impl Options {
         lines.extend(self.advise_on_streaming_elsewhere());
         let ignored = self.feature_flags.iter().filter(|flag| *flag != SCOPED_ACKS);
         lines.extend(ignored.map(|flag| format!("The feature flag {flag:?} has no effect")));
-        lines.extend(self.rates.advice(&self.access, self.user.as_deref()));
-        lines.extend(self.policies.advice(&self.access));
+        lines.extend(self.tenants.rates.advice(&self.access, self.user.as_deref()));
+        lines.extend(self.tenants.policies.advice(&self.access));
         lines.extend(self.access.operators.advice(&self.access));
         lines.extend(super::access::overridden::warnings(self));
         let plain = |secret: &Option<Secret>| secret.as_ref().is_some_and(|secret| !secret.is_bcrypt());

@@ -188,7 +188,7 @@ pub struct Config {
     pub max_file_store: Option<i64>,
     /// How fast clients may publish.
     pub rates: Arc<Rates>,
-    /// See [`Options::policies`].
+    /// The settings of work queues, by name.
     pub policies: Arc<Policies>,
     /// See [`Options::prefers_local_members`].
     pub prefers_local_members: bool,
@@ -228,8 +228,8 @@ impl Config {
             server_metadata: options.server_metadata.iter().cloned().collect(),
             access,
             info,
-            rates: Arc::new(options.rates.clone()),
-            policies: Arc::new(options.policies.clone()),
+            rates: Arc::new(options.tenants.rates.clone()),
+            policies: Arc::new(options.tenants.policies.clone()),
             prefers_local_members: options.prefers_local_members,
             has_scoped_acks: options.has_scoped_acks(),
             websocket_info: None,

@@ -101,9 +101,9 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         "array of maps",
         "[ { account: \"*\", messages: 10000, bytes: 10MB } ]",
         "What accounts and users may publish in a second; see `leat manual tenants`",
-        |options, item, reader| Rates::read(item, reader).map(|rates| options.rates = rates),
+        |options, item, reader| Rates::read(item, reader).map(|rates| options.tenants.rates = rates),
     )
-    .compared(compare!(rates, |_| String::new()))
+    .compared(compare!(tenants.rates, |_| String::new()))
     .live()
     .example(),
     Key::<Options>::other(
@@ -111,9 +111,9 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         "array of maps",
         "[ { stream: ORDERS, consumer: \"*\", order_by: subject } ]",
         "Order per key and dead letters, by the names of streams and consumers; see `leat manual queues`",
-        |options, item, reader| Policies::read(item, reader).map(|policies| options.policies = policies),
+        |options, item, reader| Policies::read(item, reader).map(|policies| options.tenants.policies = policies),
     )
-    .compared(compare!(policies, |_| String::new()))
+    .compared(compare!(tenants.policies, |_| String::new()))
     .live()
     .example(),
     switch!(
