@@ -96,6 +96,9 @@ pub(crate) struct ConsumerState {
     pub(crate) unsent: BTreeSet<u64>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) dead_letters: BTreeMap<u64, Cause>,
+    /// What Leat reads in the place of all this, if nats-server has to be told otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) exact: Option<Box<Self>>,
 }
 
 impl ConsumerState {

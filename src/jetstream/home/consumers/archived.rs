@@ -51,8 +51,6 @@ impl ConsumerState {
         let exhausted = progress.exhausted.iter().map(|seq| (*seq, config.max_deliver.max(1).unsigned_abs()));
         let pending = pending.map(|held| {
             let timestamp = held.due.map_or(now, |due| due.saturating_sub(engine.wait_ns(held.deliveries)));
-            // nats-server knows no parked messages, and is to deliver them at once.
-            let timestamp = if held.deliveries == 0 { 0 } else { timestamp };
             (held.seq, Held { sequence: held.consumer_seq, timestamp })
         });
         Self {
@@ -62,10 +60,27 @@ impl ConsumerState {
             redelivered: again.map(|held| (held.seq, u64::from(held.deliveries) - 1)).chain(exhausted).collect(),
             unsent: progress.pending.iter().filter(|held| held.deliveries == 0).map(|held| held.seq).collect(),
             dead_letters: progress.dead_letters.clone(),
+            exact: None,
+        }
+    }
+
+    /// nats-server would count a delivery for each parked message, so it is told to go on with the first of them.
+    fn before_parked(self) -> Self {
+        let Some(&first) = self.unsent.first() else { return self };
+        Self {
+            delivered: Place { stream_seq: first - 1, ..self.delivered },
+            ack_floor: self.ack_floor,
+            pending: self.pending.range(..first).map(|(seq, held)| (*seq, *held)).collect(),
+            redelivered: self.redelivered.range(..first).map(|(seq, count)| (*seq, *count)).collect(),
+            exact: Some(Box::new(self)),
+            ..Self::default()
         }
     }
 
     pub(in crate::jetstream::home) fn progress(&self, engine: &consumer::Config) -> Progress {
+        if let Some(exact) = &self.exact {
+            return exact.progress(engine);
+        }
         let pending = self.pending.iter().map(|(seq, held)| {
             if self.unsent.contains(seq) {
                 return Unacknowledged { seq: *seq, consumer_seq: held.sequence, deliveries: 0, due: None };
@@ -106,6 +121,7 @@ impl Consumers {
             let entry = self.entries.get(&key).filter(|entry| !entry.config.direct)?;
             let progress = progress.remove(&key.number).or_else(|| Some(context.store.consumer(key)?.how_far()))?;
             let state = ConsumerState::of(&progress, &entry.config, context.now.time());
+            let state = if context.store.consumer(key)?.is_ordered() { state.before_parked() } else { state };
             let created = WireTime(Some(entry.created));
             let archived = ArchivedConsumer { config: &*entry.config, state, created, keep_ns: 0 };
             let json = serde_json::to_vec(&archived).expect("plain strings and numbers always serialise");
