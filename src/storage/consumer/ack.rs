@@ -8,6 +8,7 @@ use super::ledger::PendingAck;
 use super::redelivery::Delay;
 use super::state::{Consumer, Pair};
 use crate::base::clock::{Clock, Tick};
+use crate::config::queues::Cause;
 
 /// What an acknowledgement did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +55,9 @@ impl Consumer {
         let Some(place) = self.ledger.find_under_way(seq) else { return Reply::Known };
         let touched = touched(self.ledger.get(place));
         self.clear_delay(seq);
-        if delay_ns > 0 {
+        if self.redelivery.dead.takes(Cause::MaxDeliver) && self.config.used_up(touched.deliveries) {
+            self.exhaust(place);
+        } else if delay_ns > 0 {
             self.ledger.wait(place, now.tick() + delay_ns);
             self.redelivery.delays.insert(seq, Delay { since: now.time(), duration_ns: delay_ns });
             self.changes.delay_changed(seq);
@@ -188,8 +191,8 @@ impl Consumer {
         if !self.redelivery.delays.is_empty() {
             self.redelivery.delays.remove(&entry.seq);
         }
-        if !self.dead_letters.causes.is_empty() {
-            self.dead_letters.causes.remove(&entry.seq);
+        if !self.redelivery.dead.causes.is_empty() {
+            self.redelivery.dead.causes.remove(&entry.seq);
         }
         self.keys.iter_mut().for_each(|keys| keys.removed(entry.seq));
         self.give_back(entry.owner);

@@ -42,6 +42,10 @@ pub(crate) struct DeadLetterView<'a> {
 }
 
 impl DeadLetters {
+    pub(super) fn takes(&self, cause: Cause) -> bool {
+        self.on.contains(cause)
+    }
+
     /// Returns the dead letters that have another cause.
     pub(super) fn set_causes(&mut self, on: Causes, exhausted: &RoaringTreemap) -> Vec<u64> {
         if std::mem::replace(&mut self.on, on) != on {
@@ -99,7 +103,7 @@ impl Consumer {
     pub(crate) fn dead_letters(&self) -> DeadLetterView<'_> {
         let max_deliver = self.config.max_deliver.map_or(1, u32::from);
         DeadLetterView {
-            own: &self.dead_letters,
+            own: &self.redelivery.dead,
             exhausted: &self.redelivery.exhausted,
             ledger: &self.ledger,
             max_deliver,
@@ -113,7 +117,7 @@ impl Consumer {
 
     /// No copy is made of a dead letter. It is given up, and so stays in a queue.
     pub(crate) fn abandon_dead_letter(&mut self, seq: u64) {
-        self.dead_letters.earlier.remove(seq);
+        self.redelivery.dead.earlier.remove(seq);
         if let Some(place) = self.ledger.find(seq).filter(|place| self.ledger.get(*place).is_dead()) {
             self.give_up(place);
             self.raise_floor();
@@ -122,7 +126,7 @@ impl Consumer {
 
     /// A message has been delivered as often as it may.
     pub(super) fn exhaust(&mut self, place: EntryIndex) {
-        if !self.dead_letters.on.contains(Cause::MaxDeliver) {
+        if !self.redelivery.dead.takes(Cause::MaxDeliver) {
             return self.give_up(place);
         }
         let PendingAck { seq, consumer_seq, deliveries, .. } = *self.ledger.get(place);
@@ -135,7 +139,7 @@ impl Consumer {
         if self.dead_letters().contains(seq) {
             return Some(Reply::Known);
         }
-        if !self.dead_letters.on.contains(Cause::Term) {
+        if !self.redelivery.dead.takes(Cause::Term) {
             return None;
         }
         let Some(place) = self.ledger.find(seq) else {
@@ -154,7 +158,7 @@ impl Consumer {
         self.ledger.bury(place);
         self.keys.iter_mut().for_each(|keys| keys.unparked(seq));
         self.redelivery.delays.remove(&seq);
-        self.dead_letters.causes.insert(seq, cause);
+        self.redelivery.dead.causes.insert(seq, cause);
         self.changes.delay_changed(seq);
     }
 }

@@ -59,7 +59,12 @@ impl Consumer {
         if now < self.inactive_at() {
             return;
         }
-        let latest = self.ledger.iter().filter(|entry| !entry.is_queued()).map(|entry| entry.deadline).max();
+        let latest = self
+            .ledger
+            .iter()
+            .filter(|entry| entry.is_under_way() && !entry.is_queued())
+            .map(|entry| entry.deadline)
+            .max();
         self.inactivity.allow_work_until(latest);
         if now >= self.inactive_at() {
             self.inactivity.is_told = true;

@@ -21,8 +21,9 @@ use super::delivery::Want;
 use super::ledger::{EntryIndex, Ledger, NEVER, NOBODY, PendingAck};
 use super::recipients::members::Members;
 use super::state::Consumer;
+use crate::base::clock::Tick;
 use crate::base::subject::tokens;
-use crate::config::queues::{OrderBy, QueueSettings};
+use crate::config::queues::{Cause, OrderBy, QueueSettings};
 use crate::storage::log::Message;
 use crate::wire::headers::header_value;
 
@@ -227,8 +228,12 @@ impl Consumer {
             self.keys = settings.order_by.clone().map(|order_by| Box::new(Keys::new(order_by)));
             self.forget_keys();
         }
-        let unwanted = self.dead_letters.set_causes(settings.causes(), &self.redelivery.exhausted);
+        let unwanted = self.redelivery.dead.set_causes(settings.causes(), &self.redelivery.exhausted);
         unwanted.into_iter().for_each(|seq| self.abandon_dead_letter(seq));
+        if self.redelivery.dead.takes(Cause::MaxDeliver) {
+            // What is used up waits neither for a worker nor for those who listen to advisories.
+            self.redelivery.gives_up_from = Some(Tick::MIN);
+        }
     }
 
     #[inline]

@@ -48,7 +48,8 @@ impl Consumer {
             deliveries: entry.deliveries,
             due: self.redelivery.delays.get(&entry.seq).map(|delay| delay.since.saturating_add(delay.duration_ns)),
         });
-        let (exhausted, dead_letters) = (self.redelivery.exhausted.iter().collect(), self.dead_letters.causes.clone());
+        let (exhausted, dead_letters) =
+            (self.redelivery.exhausted.iter().collect(), self.redelivery.dead.causes.clone());
         Progress {
             delivered: self.delivered,
             ack_floor: self.floor,
@@ -84,14 +85,15 @@ impl Consumer {
                 let left = held.due.map(|due| due.saturating_sub(now.time()).max(1));
                 let delay = left.map(|duration_ns| (held.seq, Delay { since: now.time(), duration_ns }));
                 consumer.redelivery.delays.extend(delay);
-                let due = now.tick() + left.unwrap_or_else(|| consumer.config.wait_ns(held.deliveries));
+                let wait_ns = if held.deliveries == 0 { 0 } else { consumer.config.wait_ns(held.deliveries) };
+                let due = now.tick() + left.unwrap_or(wait_ns);
                 let entry = PendingAck::new(held.seq, consumer_seq, due, held.deliveries, NOBODY);
                 consumer.ledger.push(entry);
                 consumer.redelivery.repeated += u64::from(held.deliveries > 1);
             }
         }
-        consumer.dead_letters.causes.clone_from(&progress.dead_letters);
-        consumer.dead_letters.open(&mut consumer.ledger);
+        consumer.redelivery.dead.causes.clone_from(&progress.dead_letters);
+        consumer.redelivery.dead.open(&mut consumer.ledger);
         if consumer.config.ack != AckPolicy::None {
             let exhausted = progress.exhausted.iter().filter(|seq| (1..=delivered.stream_seq).contains(seq));
             consumer.redelivery.exhausted.extend(exhausted);

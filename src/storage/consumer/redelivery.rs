@@ -6,6 +6,7 @@ use std::mem;
 use roaring::RoaringTreemap;
 
 use super::config::{Config, RedeliveryOrder};
+use super::dead_letters::DeadLetters;
 use super::ledger::Ledger;
 use super::state::Consumer;
 use crate::base::clock::{Clock, Tick, Time};
@@ -37,6 +38,7 @@ pub(super) struct Redeliveries {
     pub(super) delays: BTreeMap<u64, Delay>,
     /// Messages that were given up.
     pub(super) exhausted: RoaringTreemap,
+    pub(super) dead: DeadLetters,
     /// Messages in the ledger that were delivered more than once.
     pub(super) repeated: u64,
     /// Until then, a message is given up only for somebody who would take it.
@@ -59,9 +61,11 @@ impl Redeliveries {
         self.queue.retain(|seq| is_queued(*seq) && seen.insert(*seq));
     }
 
-    /// What the messages that are to come again take on the heap.
+    /// What the messages that are to come again, and dead letters, take on the heap.
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.queue.capacity() * size_of::<u64>() + self.delays.len() * 2 * size_of::<(u64, Delay)>()
+        self.queue.capacity() * size_of::<u64>()
+            + self.delays.len() * 2 * size_of::<(u64, Delay)>()
+            + self.dead.heap_bytes()
     }
 }
 

@@ -116,7 +116,7 @@ impl Consumer {
         }
         self.ledger.clear();
         self.forget_keys();
-        self.dead_letters.clear();
+        self.redelivery.dead.clear();
         self.redelivery.queue.clear();
         self.redelivery.delays.clear();
         self.each = Default::default();

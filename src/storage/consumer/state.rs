@@ -5,7 +5,6 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use super::config::{AckPolicy, Config, Invalid};
-use super::dead_letters::DeadLetters;
 use super::delivery::DeliveryNumbers;
 use super::event::Event;
 use super::inactivity::Inactivity;
@@ -98,7 +97,6 @@ pub struct Consumer {
     pub(super) redelivery: Redeliveries,
     /// `None` without an order per key.
     pub(super) keys: Option<Box<Keys>>,
-    pub(super) dead_letters: DeadLetters,
     pub(super) members: Members,
     /// `None` as long as there has never been one.
     pub(super) requests: Option<Box<Requests>>,
@@ -273,7 +271,7 @@ impl Consumer {
     /// What its unacknowledged messages take on the heap.
     pub(crate) fn ledger_bytes(&self) -> usize {
         let of_keys = self.keys.as_ref().map_or(0, |keys| keys.heap_bytes());
-        self.ledger.heap_bytes() + self.redelivery.waiting_bytes() + of_keys + self.dead_letters.heap_bytes()
+        self.ledger.heap_bytes() + self.redelivery.waiting_bytes() + of_keys
     }
 
     /// Bytes on the heap, roughly; the consumer itself not counted.

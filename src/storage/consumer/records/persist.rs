@@ -420,6 +420,9 @@ impl Consumer {
             if let Some(delay) = self.redelivery.delays.get(&entry.seq) {
                 return Some(delay.deadline(now));
             }
+            if entry.deliveries == 0 {
+                return Some(now.tick());
+            }
             let from = match config.restart_deadline {
                 RestartDeadline::FromDelivery => recorded_beginning(entry).map_or(now.tick(), |time| now.tick_of(time)),
                 RestartDeadline::FromStored => stored(entry.seq).map_or(Tick::MIN, |time| now.tick_of(time)),
@@ -428,7 +431,7 @@ impl Consumer {
             Some(from.min(now.tick()) + config.wait_ns(entry.deliveries))
         });
         self.redelivery.repeated = repeated;
-        self.dead_letters.open(&mut self.ledger);
+        self.redelivery.dead.open(&mut self.ledger);
         self.delay_giving_up(now.tick());
         self.start(now);
     }

@@ -54,7 +54,7 @@ impl Consumer {
 
     /// What is to be recorded of one message.
     pub(super) fn wait_of(&self, entry: &PendingAck) -> Option<Delay> {
-        if let Some(cause) = self.dead_letters.causes.get(&entry.seq) {
+        if let Some(cause) = self.redelivery.dead.causes.get(&entry.seq) {
             return Some(Delay { since: LONG_AGO, duration_ns: duration_of(*cause) });
         }
         let beginning = || match self.dating {
@@ -96,10 +96,10 @@ impl Consumer {
 
     pub(super) fn replay_wait(&mut self, seq: u64, wait: Delay) {
         self.redelivery.delays.remove(&seq);
-        self.dead_letters.causes.remove(&seq);
+        self.redelivery.dead.causes.remove(&seq);
         if wait.duration_ns > 0 && self.ledger.find(seq).is_some() {
             match Cause::ALL.into_iter().find(|it| (wait.since, wait.duration_ns) == (LONG_AGO, duration_of(*it))) {
-                Some(cause) => _ = self.dead_letters.causes.insert(seq, cause),
+                Some(cause) => _ = self.redelivery.dead.causes.insert(seq, cause),
                 None => _ = self.redelivery.delays.insert(seq, wait),
             }
         } else if wait.duration_ns < 0 {

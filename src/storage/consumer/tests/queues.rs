@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use super::rig::{Rig, SECOND, clock};
 use crate::config::queues::{Cause, Causes, OrderBy, QueueSettings};
 use crate::storage::consumer::keys::PARKED_MAX;
-use crate::storage::consumer::{Config, Consumer, Reply};
+use crate::storage::consumer::{Config, Consumer, Event, Reply};
 
 fn configure(consumer: &mut Consumer, causes: Causes) {
     let (order_by, dead_letter) = (Some(OrderBy::Subject), Some("D".to_owned()));
@@ -85,6 +85,31 @@ fn an_order_may_begin_and_end_while_messages_are_under_way() {
     assert_eq!(rig.seqs(), [2]);
     rig.consumer.set_queue_settings(&QueueSettings::default());
     assert_eq!(rig.seqs(), [3, 4]);
+}
+
+#[test]
+fn parked_messages_come_at_once_if_the_order_is_not_set_again() {
+    let mut rig = ordered(Config::default(), Causes::default());
+    let base = snapshot(&mut rig);
+    rig.store_keys(b"aaa");
+    assert_eq!(rig.seqs(), [1]);
+    reopen(&mut rig, &base);
+    assert_eq!(rig.seqs(), [2, 3]);
+}
+
+#[test]
+fn the_last_nak_makes_a_dead_letter_without_a_worker_and_the_consumer_can_expire() {
+    let config = Config { max_deliver: NonZeroU32::new(1), inactive_threshold_ns: Some(SECOND), ..Config::default() };
+    let mut rig = Rig::new(config);
+    configure(&mut rig.consumer, Causes::ALL);
+    rig.store_keys(b"aabb");
+    rig.pull(2);
+    assert_eq!(rig.seqs(), [1, 3]);
+    rig.nak(1, 0);
+    rig.nak(3, 100 * SECOND);
+    assert_eq!(rig.consumer.dead_letters().count(), 2);
+    rig.pass(40 * SECOND);
+    assert!(rig.events().contains(&Event::Inactive));
 }
 
 #[test]
