@@ -15,7 +15,7 @@ pub(crate) const HEADER_PREFIX: &str = "Leat-Dead-Letter-";
 const SUBJECT: &str = "Leat-Dead-Letter-Subject";
 const HOPS: &str = "Leat-Dead-Letter-Hops";
 /// Before the original's headers that would have an effect on the target.
-const INERT_PREFIX: &str = "Leat-Original-";
+pub(crate) const INERT_PREFIX: &str = "Leat-Original-";
 /// So much is kept of what a worker says with a termination.
 const DETAIL_BYTES_MAX: usize = 256;
 

@@ -2,6 +2,9 @@
 
 use crate::base::scan::find_byte;
 
+/// The largest block that a stream stores.
+pub(crate) const HEADERS_MAX: usize = 65_535;
+
 /// Value of a field: that of the first one with exactly this name.
 pub(crate) fn header_value<'a>(headers: &'a [u8], name: &str) -> Option<&'a [u8]> {
     header_fields(headers).find(|(known, _)| *known == name.as_bytes()).map(|(_, value)| value)

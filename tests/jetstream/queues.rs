@@ -8,7 +8,7 @@ use crate::jetstream::worker::{MS, Worker, request, seq_of, status};
 use crate::operation::metrics::Metrics;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{TIMEOUT, shard_suite, skip_on_peer, wait_for, wait_until};
+use crate::support::{TIMEOUT, run_with, shard_suite, skip_on_peer, wait_for, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_key_has_one_message_out_across_restarts,
@@ -195,6 +195,24 @@ fn unknown_and_contradictory_settings_are_refused_by_name() {
         let finished = Config::new(&format!("leat {{ policies: [{policy}] }}")).test();
         assert!(finished.stderr.contains(text), "{policy}: {}", finished.stderr);
     }
+}
+
+#[test]
+fn the_largest_jobs_block_no_key_and_can_be_sent_back() {
+    let mut worker = start(1);
+    worker.api.create_stream("D", &target());
+    worker.consumer("C", &json!({"max_deliver": 1, "metadata": {"leat.order_by": "subject", "leat.dead_letter": "D"}}));
+    worker.api.ask_with("s.a", &[&format!("Long: {}", "x".repeat(65_400))], "x");
+    worker.api.ask("s.a", &"x".repeat(1 << 20));
+    for _ in 0..2 {
+        let job = worker.fetch("C");
+        worker.reply(&job, "-NAK");
+    }
+    assert!(dead_letter(&mut worker.api, 1).1.contains("Sequence: 2\r\n"));
+    wait_until("only the one without room for headers stays", TIMEOUT, || worker.messages() == 1);
+    let finished = run_with(&["redrive", "send", "D", "--all"], &[("NATS_URL", &worker.server.url())]);
+    assert_eq!(finished.code, Some(0), "{}", finished.stderr);
+    assert_eq!(worker.pull("C", &json!(1)).payload.len(), 1 << 20);
 }
 
 #[test]

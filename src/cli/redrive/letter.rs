@@ -14,7 +14,7 @@ use crate::jetstream::api::config::stream_rules::is_valid_name;
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::api::time::WireTime;
 use crate::wire::client::OwnedMessage;
-use crate::wire::dead_letters::HEADER_PREFIX;
+use crate::wire::dead_letters::{HEADER_PREFIX, INERT_PREFIX};
 use crate::wire::headers::header_fields;
 
 /// Beginnings of the subjects of APIs, buckets and answers, on which a message is an order rather than a job.
@@ -99,19 +99,19 @@ impl Letter {
         Ok(name)
     }
 
-    /// The message for its origin. `stream` is where the letter is.
-    pub(super) fn original(&self, stream: &str) -> OwnedMessage {
+    /// The message for its origin. `stream` is where the letter is. One that would exceed `max_payload` has only the headers of
+    /// its application, with which it has fitted before.
+    pub(super) fn original(&self, stream: &str, max_payload: usize) -> OwnedMessage {
         let StoredMessage { seq, time, headers, payload, .. } = &self.0;
         // The time tells it from the letter with its number in an earlier stream of this name.
         let id = format!("redrive.{stream}.{seq}.{}", time.0.unwrap_or(0));
         let added = [(&b"Nats-Expected-Stream"[..], self.origin()), (b"Nats-Msg-Id", id.as_bytes())];
-        let own = header_fields(headers)
-            .filter(|(name, _)| !name.starts_with(HEADER_PREFIX.as_bytes()) && !name.starts_with(b"Nats-"));
-        let mut headers = b"NATS/1.0\r\n".to_vec();
-        for (name, value) in added.into_iter().chain(own) {
-            headers.extend([name, b": ", value, b"\r\n"].concat());
+        let is_own = |name: &[u8]| !name.starts_with(HEADER_PREFIX.as_bytes()) && !name.starts_with(b"Nats-");
+        let own = || header_fields(headers).filter(move |(name, _)| is_own(name));
+        let mut headers = block(added.into_iter().chain(own()));
+        if headers.len() + payload.len() > max_payload {
+            headers = block(own().filter(|(name, _)| !name.starts_with(INERT_PREFIX.as_bytes())));
         }
-        headers.extend(b"\r\n");
         OwnedMessage { subject: self.subject().to_vec(), reply: Vec::new(), headers, payload: payload.clone() }
     }
 
@@ -122,6 +122,12 @@ impl Letter {
             .find(|(known, _)| known.strip_prefix(HEADER_PREFIX.as_bytes()) == Some(name.as_bytes()))
             .map_or(b"", |(_, value)| value)
     }
+}
+
+/// Empty without fields.
+fn block<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec<u8> {
+    let lines = Vec::from_iter(fields.flat_map(|(name, value)| [name, b": ", value, b"\r\n"].concat()));
+    if lines.is_empty() { lines } else { [b"NATS/1.0\r\n", &lines[..], b"\r\n"].concat() }
 }
 
 impl Entry<'_> {

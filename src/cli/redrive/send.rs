@@ -106,7 +106,8 @@ impl Sender<'_> {
             }
         }
         let ack = retry(async |limit| {
-            let answer = self.client.exchange(letter.original(self.stream), limit).await?;
+            let answer =
+                self.client.exchange(letter.original(self.stream, self.client.info().max_payload), limit).await?;
             match self.client.read_answer::<PubAck>(name, &answer.payload) {
                 Ok(ack) if ack.stream == name => Ok(ack),
                 Err(error) if error.cause != Cause::Other => Err(error),

@@ -6,12 +6,10 @@ use super::time::WireTime;
 use crate::base::clock::Time;
 use crate::config::values::duration;
 use crate::storage::stream::NEVER;
-use crate::wire::headers::header_fields;
+use crate::wire::headers::{HEADERS_MAX, header_fields};
 
 /// Begins a block of headers.
 pub(crate) const BEGIN: &[u8] = b"NATS/1.0\r\n";
-/// The largest block that a stream stores.
-const HEADERS_MAX: usize = 65_535;
 
 /// How long a message is to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

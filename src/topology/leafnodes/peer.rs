@@ -117,6 +117,9 @@ impl Peer {
         let options = &settings.options;
         let (link, limits) = (&options.leafnodes.link, settings.access.account(self.account).limits);
         let least = |limits: [Option<usize>; 3]| limits.into_iter().flatten().min();
+        // The servers of one JetStream pass messages of any size on to each other, with headers of their own.
+        let is_between_servers = self.crossing.requests && settings.access.account(self.account).is_system;
+        let added_bytes = if is_between_servers { crate::wire::headers::HEADERS_MAX } else { 0 };
         let mut streams = stream_subjects(settings, self.account, self.crossing);
         if self.account == AccountNo::DEFAULT {
             streams.exports.extend(services::streaming_subjects(&Info::of(settings)));
@@ -136,7 +139,11 @@ impl Peer {
                 request_path: Some(self.request_path()).filter(RequestPath::is_restricted),
                 user: self.user.clone(),
                 version: self.version.clone(),
-                max_payload: least([Some(options.max_payload), limits.max_payload, self.limits.max_payload]),
+                max_payload: least([
+                    Some(options.max_payload + added_bytes),
+                    limits.max_payload,
+                    self.limits.max_payload,
+                ]),
                 max_subscriptions: least([
                     Some(options.max_subscriptions).filter(|max| *max > 0),
                     limits.max_subscriptions,

@@ -24,14 +24,20 @@ use crate::storage::consumer::{Consumer, DeadLetter};
 use crate::storage::log::{Message, Pending};
 use crate::storage::store::{ConsumerKey, Got, ReadError, Store};
 use crate::wire::dead_letters as wire;
+use crate::wire::headers::HEADERS_MAX;
 
-/// Of one round, which has at least one letter whatever its size.
 const ROUND_LETTERS_MAX: usize = 256;
-const ROUND_BYTES_MAX: usize = 1 << 20;
+/// The bytes after which a round ends. They double with each full round that is quick, and halve with a slow one: the way to
+/// the target may be a narrow link that the servers need for other things.
+const WINDOW_BYTES_MIN: usize = 16 << 10;
+const WINDOW_BYTES_MAX: usize = 1 << 20;
+const QUICK_NS: i64 = 250_000_000;
 /// What the movers of a home send in one turn, and how many of them are woken in it.
 const TURN_BYTES_MAX: usize = 1 << 20;
 const TURN_MOVERS_MAX: usize = 64;
+/// For the answers of a round, and more for each of its bytes.
 const TIMEOUT_NS: i64 = 2_000_000_000;
+const TIMEOUT_NS_PER_BYTE: i64 = 10_000;
 const PAUSE_NS_MIN: i64 = 50_000_000;
 const PAUSE_NS_MAX: i64 = 2_000_000_000;
 /// The log hears of a failure once it has lasted so long, which an election does not, and then so often.
@@ -64,6 +70,8 @@ struct Mover {
     pending: Pending,
     unanswered: BTreeSet<u64>,
     round_bytes: usize,
+    window_bytes: usize,
+    sent_at: Tick,
     has_round_failed: bool,
     /// When answers are overdue, or a pause is over.
     due: Option<Tick>,
@@ -156,6 +164,8 @@ impl Movers {
             pending: Pending::NONE,
             unanswered,
             round_bytes: 0,
+            window_bytes: WINDOW_BYTES_MIN,
+            sent_at: Tick::default(),
             has_round_failed: false,
             due: None,
             failure: None,
@@ -271,7 +281,8 @@ impl Work<'_, '_> {
         }
         self.mover.pending = Pending::NONE;
         let has_letters = !self.mover.unsent.is_empty();
-        while let Some(&letter) = self.mover.unsent.front().filter(|_| self.mover.round_bytes < ROUND_BYTES_MAX) {
+        while let Some(&letter) = self.mover.unsent.front().filter(|_| self.mover.round_bytes < self.mover.window_bytes)
+        {
             if !self.send(letter) {
                 return true;
             }
@@ -280,7 +291,9 @@ impl Work<'_, '_> {
         }
         self.mover.unsent.clear();
         if !self.mover.unanswered.is_empty() {
-            self.mover.set_timer(self.timers, self.key, Some(now + TIMEOUT_NS));
+            self.mover.sent_at = now;
+            let timeout_ns = TIMEOUT_NS + TIMEOUT_NS_PER_BYTE * self.mover.round_bytes as i64;
+            self.mover.set_timer(self.timers, self.key, Some(now + timeout_ns));
         } else if has_letters || self.mover.has_round_failed {
             self.end_round();
         }
@@ -289,6 +302,7 @@ impl Work<'_, '_> {
 
     fn begin_round(&mut self, interest: &mut dyn Interest) {
         self.details.remove_stale(self.context, self.key);
+        (self.mover.round_bytes, self.mover.sent_at) = (0, self.context.now.tick());
         let (key, from) = (self.key, self.mover.from);
         let letters = self.context.store.consumer(key).map(Consumer::dead_letters).map(|all| {
             let ahead = all.first_from(from, ROUND_LETTERS_MAX);
@@ -302,9 +316,7 @@ impl Work<'_, '_> {
             return self.fail(None, "does not exist, has no leader, or does not take dead letters");
         }
         match self.context.store.sync_consumer(self.context.now, key) {
-            Some(pending) => {
-                (self.mover.unsent, self.mover.pending, self.mover.round_bytes) = (letters.into(), pending, 0)
-            }
+            Some(pending) => (self.mover.unsent, self.mover.pending) = (letters.into(), pending),
             None => self.fail(None, "gets nothing while the consumer's disk is full"),
         }
     }
@@ -315,12 +327,19 @@ impl Work<'_, '_> {
         let is_left =
             |seq| self.context.store.consumer(self.key).is_some_and(|consumer| consumer.dead_letters().contains(seq));
         self.mover.failure.take_if(|failure| !has_failed && !failure.seq.is_some_and(is_left));
-        let failure = self.mover.failure.as_mut().filter(|_| has_failed);
-        let pause_ns = failure.map_or(0, |it| {
-            it.pause_ns = (2 * it.pause_ns).clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
-            it.pause_ns
+        let (now, Mover { round_bytes, window_bytes, sent_at, failure, .. }) =
+            (self.context.now.tick(), &mut *self.mover);
+        *window_bytes = match now - *sent_at {
+            _ if has_failed => WINDOW_BYTES_MIN,
+            QUICK_NS.. => WINDOW_BYTES_MIN.max(*window_bytes / 2),
+            _ => (2 * *round_bytes).clamp(*window_bytes, WINDOW_BYTES_MAX),
+        };
+        // What is refused again and again takes at most half the time of its way.
+        let pause_ns = failure.as_mut().filter(|_| has_failed).map_or(0, |failure| {
+            failure.pause_ns = (2 * failure.pause_ns).clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
+            failure.pause_ns.max((now - *sent_at).min(TIMEOUT_NS_PER_BYTE * *round_bytes as i64))
         });
-        self.mover.set_timer(self.timers, self.key, Some(self.context.now.tick() + pause_ns));
+        self.mover.set_timer(self.timers, self.key, Some(now + pause_ns));
     }
 
     /// Returns `false` if the message has to be read first.
@@ -338,6 +357,9 @@ impl Work<'_, '_> {
         });
         match (got.unwrap_or(Got::Nothing), copy) {
             (Got::Later, _) => return false,
+            (Got::Message, Some((header_bytes, _))) if header_bytes > HEADERS_MAX => {
+                self.abandon(seq, "its headers leave no room for more");
+            }
             (Got::Message, Some((header_bytes, bytes))) => {
                 let (to, reply) =
                     (wire::target_subject(self.account, self.target), wire::answer_subject(self.mover.token, seq));
