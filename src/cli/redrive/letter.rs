@@ -99,18 +99,18 @@ impl Letter {
         Ok(name)
     }
 
-    /// The message for its origin. `stream` is where the letter is. One that would exceed `max_payload` has only the headers of
+    /// The message for its origin. `stream` is where the letter is. One that would exceed `bytes_max` has only the headers of
     /// its application, with which it has fitted before.
-    pub(super) fn original(&self, stream: &str, max_payload: usize) -> OwnedMessage {
+    pub(super) fn original(&self, stream: &str, bytes_max: usize) -> OwnedMessage {
         let StoredMessage { seq, time, headers, payload, .. } = &self.0;
         // The time tells it from the letter with its number in an earlier stream of this name.
         let id = format!("redrive.{stream}.{seq}.{}", time.0.unwrap_or(0));
         let added = [(&b"Nats-Expected-Stream"[..], self.origin()), (b"Nats-Msg-Id", id.as_bytes())];
         let is_own = |name: &[u8]| !name.starts_with(HEADER_PREFIX.as_bytes()) && !name.starts_with(b"Nats-");
         let own = || header_fields(headers).filter(move |(name, _)| is_own(name));
-        let mut headers = block(added.into_iter().chain(own()));
-        if headers.len() + payload.len() > max_payload {
-            headers = block(own().filter(|(name, _)| !name.starts_with(INERT_PREFIX.as_bytes())));
+        let mut headers = block(added.into_iter().chain(own()), b": ");
+        if headers.len() + payload.len() > bytes_max {
+            headers = block(own().filter(|(name, _)| !name.starts_with(INERT_PREFIX.as_bytes())), b":");
         }
         OwnedMessage { subject: self.subject().to_vec(), reply: Vec::new(), headers, payload: payload.clone() }
     }
@@ -125,8 +125,8 @@ impl Letter {
 }
 
 /// Empty without fields.
-fn block<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec<u8> {
-    let lines = Vec::from_iter(fields.flat_map(|(name, value)| [name, b": ", value, b"\r\n"].concat()));
+fn block<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>, separator: &[u8]) -> Vec<u8> {
+    let lines = Vec::from_iter(fields.flat_map(|(name, value)| [name, separator, value, b"\r\n"].concat()));
     if lines.is_empty() { lines } else { [b"NATS/1.0\r\n", &lines[..], b"\r\n"].concat() }
 }
 

@@ -14,6 +14,7 @@ use crate::cli::remote::api::StreamInfo;
 use crate::cli::remote::client::Client;
 use crate::cli::remote::error::{Cause, Error, Result, retry};
 use crate::cli::store_tool::describe::count;
+use crate::jetstream::api::config::consumer::ConsumerConfig;
 
 struct Sender<'a> {
     client: &'a Client,
@@ -28,12 +29,18 @@ struct Sender<'a> {
 }
 
 enum Origin {
-    Open(Box<StreamInfo>),
+    Open(Box<OpenOrigin>),
     /// It has not taken a letter, which so many later ones would have overtaken.
     Closed {
         behind_seq: u64,
         held: u64,
     },
+}
+
+struct OpenOrigin {
+    info: StreamInfo,
+    /// Those of its consumers, if it has interest retention: it acknowledges other messages too, and drops them.
+    filters: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -87,8 +94,8 @@ impl Sender<'_> {
         let closed = Origin::Closed { behind_seq: letter.seq(), held: 0 };
         let origin = match self.origins.get_mut(name) {
             Some(origin) => origin,
-            None => match self.client.find_stream(name).await {
-                Ok(Some(info)) => self.origins.entry(name.to_owned()).or_insert(Origin::Open(Box::new(info))),
+            None => match OpenOrigin::find(self.client, name).await {
+                Ok(Some(open)) => self.origins.entry(name.to_owned()).or_insert(Origin::Open(Box::new(open))),
                 Ok(None) => return Err(format!("there is no stream {name}").into()),
                 Err(error) => {
                     if matches!(error.cause, Cause::Unavailable | Cause::NoResponders) {
@@ -98,16 +105,19 @@ impl Sender<'_> {
                 }
             },
         };
-        match origin {
-            Origin::Open(info) => check_listens(info, letter.subject()).map_err(|why| format!("{name} {why}"))?,
+        let open = match origin {
+            Origin::Open(open) => open,
             Origin::Closed { held, .. } => {
                 *held += 1;
                 return Ok(None);
             }
-        }
+        };
+        check_listens(open, letter.subject()).map_err(|why| format!("{name} {why}"))?;
+        let max_msg_size =
+            open.info.config["max_msg_size"].as_u64().filter(|max| *max > 0).map_or(usize::MAX, |max| max as usize);
+        let bytes_max = self.client.info().max_payload.min(max_msg_size);
         let ack = retry(async |limit| {
-            let answer =
-                self.client.exchange(letter.original(self.stream, self.client.info().max_payload), limit).await?;
+            let answer = self.client.exchange(letter.original(self.stream, bytes_max), limit).await?;
             match self.client.read_answer::<PubAck>(name, &answer.payload) {
                 Ok(ack) if ack.stream == name => Ok(ack),
                 Err(error) if error.cause != Cause::Other => Err(error),
@@ -145,12 +155,30 @@ impl Sender<'_> {
     }
 }
 
-/// The error says what keeps the stream from acknowledging a message under this very subject.
-fn check_listens(stream: &StreamInfo, subject: &[u8]) -> Result<(), String> {
-    let (config, shown) = (&stream.config, String::from_utf8_lossy(subject));
+impl OpenOrigin {
+    async fn find(client: &Client, name: &str) -> Result<Option<Self>> {
+        let Some(info) = client.find_stream(name).await? else { return Ok(None) };
+        if info.config["retention"] != "interest" {
+            return Ok(Some(Self { info, filters: None }));
+        }
+        let mut filters = Vec::new();
+        for consumer in client.consumers(name).await? {
+            let config = ConsumerConfig::deserialize(&consumer.config).map_err(|error| error.to_string())?;
+            filters.extend(config.filters().cloned().chain(config.filters().next().is_none().then(|| ">".to_owned())));
+        }
+        Ok(Some(Self { info, filters: Some(filters) }))
+    }
+}
+
+/// The error says what keeps the stream from storing and acknowledging a message under this very subject.
+fn check_listens(origin: &OpenOrigin, subject: &[u8]) -> Result<(), String> {
+    let (config, shown) = (&origin.info.config, String::from_utf8_lossy(subject));
     let mut patterns = config["subjects"].as_array().into_iter().flatten().filter_map(|pattern| pattern.as_str());
     if !patterns.any(|pattern| matches(pattern.as_bytes(), subject)) {
         return Err(format!("does not listen to {shown}"));
+    }
+    if origin.filters.as_ref().is_some_and(|all| !all.iter().any(|filter| matches(filter.as_bytes(), subject))) {
+        return Err(format!("has no consumer for {shown}, and would drop it"));
     }
     if config["no_ack"] == true {
         return Err("acknowledges nothing (no_ack)".to_owned());
