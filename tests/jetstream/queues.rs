@@ -216,6 +216,41 @@ fn the_largest_jobs_block_no_key_and_can_be_sent_back() {
 }
 
 #[test]
+fn refused_dead_letters_hold_up_no_other() {
+    let mut worker = start(1);
+    let mut small = target();
+    small["max_msg_size"] = json!(10_000);
+    worker.api.create_stream("D", &small);
+    worker.consumer("C", &json!({"metadata": {"leat.dead_letter": "D"}}));
+    for bytes in [20_000; 30].into_iter().chain([1]) {
+        worker.api.ask("s.a", &"x".repeat(bytes));
+        let job = worker.fetch("C");
+        worker.reply(&job, "+TERM");
+    }
+    assert!(dead_letter(&mut worker.api, 1).1.contains("Sequence: 31\r\n"));
+    await_error(&mut worker.api, "message size exceeds");
+    worker.api.update_stream("D", &target());
+    wait_until("all have moved", TIMEOUT, || worker.messages() == 0);
+}
+
+#[test]
+fn a_dead_letter_is_not_sent_back_to_a_stream_that_would_drop_it() {
+    skip_on_peer("dead letters");
+    let mut worker = Worker::start(1, "interest");
+    worker.api.create_stream("D", &target());
+    worker.consumer("C", &json!({"metadata": {"leat.dead_letter": "D"}}));
+    worker.api.store("s.a", 1);
+    let job = worker.fetch("C");
+    worker.reply(&job, "+TERM");
+    dead_letter(&mut worker.api, 1);
+    for (filter, left) in [("s.b", 1), ("s.*", 0)] {
+        worker.consumer("C", &json!({"filter_subject": filter}));
+        let finished = run_with(&["redrive", "send", "D", "--all"], &[("NATS_URL", &worker.server.url())]);
+        assert_eq!((finished.code, worker.api.messages("D")), (Some(left), left as u64), "{}", finished.stderr);
+    }
+}
+
+#[test]
 fn a_backup_with_an_unknown_key_is_restored_and_can_be_updated() {
     let mut worker = start(1);
     let mut config = json!({"subjects": ["A"], "metadata": {"leat.owner": "ann"}});

@@ -109,6 +109,7 @@ impl Consumer {
 
     /// Carries out what is due. [`Consumer::next`] does so, too.
     pub(crate) fn expire(&mut self, now: Tick) {
+        self.keys.iter_mut().for_each(|keys| keys.release_freed(&mut self.ledger));
         if self.redelivery.gives_up_from.take_if(|from| *from <= now).is_some() {
             mem::take(&mut self.redelivery.queue).into_iter().for_each(|seq| self.requeue(seq));
         }
@@ -122,7 +123,6 @@ impl Consumer {
             }
             due.into_iter().for_each(|(_, seq)| self.requeue(seq));
         }
-        self.keys.iter_mut().for_each(|keys| keys.release_freed(&mut self.ledger));
         self.pace.paused_until = self.pace.paused_until.filter(|until| now < *until);
         if !self.is_idle() {
             self.inactivity.idle_since = Some(now);

@@ -151,8 +151,10 @@ impl ConsumerHandler<'_> {
         if let (Verdict::Term(said), Reply::Done(_)) = (verdict, outcome)
             && context.store.consumer(key).is_some_and(|consumer| consumer.dead_letters().contains(seq))
         {
-            if let Some(detail) = dead_letters::detail(said) {
-                self.consumers.queues.movers.details.insert(context, key, seq, detail.as_bytes());
+            let details = &mut self.consumers.queues.movers.details;
+            match dead_letters::detail(said) {
+                Some(detail) => details.insert(context, key, seq, detail.as_bytes()),
+                None => details.remove(context, key, seq),
             }
             self.consumers.queues.wake(key);
         }

@@ -1,20 +1,21 @@
 //! Copies dead letters to their targets, and acknowledges each when its copy is committed there.
 //!
 //! A consumer's *mover* works in rounds. It chooses some dead letters, waits until the records that say so are committed, reads and
-//! sends them, and waits for the answers. After a round with a failure it pauses, and goes on behind the last one, so that no
-//! letter holds up the others. Nothing of a mover is recorded: a new leader sends again what is left, and the target knows a copy
-//! by its id.
+//! sends them, and waits for the answers. After a round with a failure it pauses, and then goes on behind the last one. If the target
+//! has only refused some letters, new ones do not wait for that pause. Nothing of a mover is recorded: a new leader sends again what is
+//! left, and the target knows a copy by its id.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use foldhash::fast::RandomState;
 use indexmap::IndexSet;
+use roaring::RoaringTreemap;
 use serde::Deserialize;
 
 use super::term_details::TermDetails;
 use super::{ConsumerEntry, Consumers};
 use crate::auth::AccountNo;
-use crate::base::clock::Tick;
+use crate::base::clock::{Tick, Time};
 use crate::config::queues::Cause;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::table::Streams;
@@ -85,6 +86,9 @@ struct Failure {
     error: String,
     seq: Option<u64>,
     pause_ns: i64,
+    /// The end of the pause.
+    retry_at: Tick,
+    refused: RoaringTreemap,
     next_warning: Tick,
 }
 
@@ -97,6 +101,8 @@ struct Work<'a, 'b> {
     key: ConsumerKey,
     entry: &'a ConsumerEntry,
     account: &'a str,
+    /// When its stream was restored, or 0.
+    restored: Time,
     target: &'a str,
 }
 
@@ -141,6 +147,7 @@ impl Movers {
 
     /// A consumer is served here no longer, or has another target.
     pub(super) fn close(&mut self, context: &mut Context<'_>, timers: &mut Timers, key: ConsumerKey) {
+        self.details.close(key);
         let Some(mut mover) = self.all.remove(&key) else { return };
         let Subscription { account, tag, pattern, .. } = &mover.subscription;
         context.out.unsubscribe(*account, *tag, pattern);
@@ -247,7 +254,8 @@ impl Consumers {
         let (mover, entry) = (all.get_mut(&key)?, self.entries.get(&key)?);
         let (account, target) =
             (&streams.get(key.stream)?.account_name, self.queues.settings.get(&key)?.dead_letter.as_ref()?);
-        Some(Work { context, timers, details, mover, key, entry, account, target })
+        let restored = streams[key.stream].recorded.restored.unwrap_or(0);
+        Some(Work { context, timers, details, mover, key, entry, account, restored, target })
     }
 }
 
@@ -265,12 +273,12 @@ impl Work<'_, '_> {
     fn step(&mut self, interest: &mut dyn Interest) -> bool {
         let now = self.context.now.tick();
         if self.mover.unsent.is_empty() {
-            if self.mover.due.is_some_and(|due| now < due) {
-                return false;
-            }
             if self.mover.unanswered.is_empty() {
-                self.mover.set_timer(self.timers, self.key, None);
+                let retry_at = self.mover.failure.as_ref().map(|failure| failure.retry_at).filter(|at| now < *at);
+                self.mover.set_timer(self.timers, self.key, retry_at);
                 self.begin_round(interest);
+            } else if self.mover.due.is_some_and(|due| now < due) {
+                return false;
             } else {
                 self.mover.unanswered.clear();
                 self.fail(None, "does not answer");
@@ -287,7 +295,9 @@ impl Work<'_, '_> {
                 return true;
             }
             self.mover.unsent.pop_front();
-            self.mover.from = letter.seq + 1;
+            if self.mover.failure.as_ref().is_none_or(|failure| failure.retry_at <= now) {
+                self.mover.from = letter.seq + 1;
+            }
         }
         self.mover.unsent.clear();
         if !self.mover.unanswered.is_empty() {
@@ -301,17 +311,12 @@ impl Work<'_, '_> {
     }
 
     fn begin_round(&mut self, interest: &mut dyn Interest) {
-        self.details.remove_stale(self.context, self.key);
         (self.mover.round_bytes, self.mover.sent_at) = (0, self.context.now.tick());
-        let (key, from) = (self.key, self.mover.from);
-        let letters = self.context.store.consumer(key).map(Consumer::dead_letters).map(|all| {
-            let ahead = all.first_from(from, ROUND_LETTERS_MAX);
-            if ahead.is_empty() { all.first_from(0, ROUND_LETTERS_MAX) } else { ahead }
-        });
-        let Some(letters) = letters.filter(|letters| !letters.is_empty()) else {
-            (self.mover.failure, self.mover.unsent) = (None, VecDeque::new());
+        let (key, letters) = (self.key, self.choose_letters());
+        if letters.is_empty() {
+            self.mover.unsent = VecDeque::new();
             return;
-        };
+        }
         if !interest.is_named(self.mover.subscription.account, &wire::target_subject(self.account, self.target), b"") {
             return self.fail(None, "does not exist, has no leader, or does not take dead letters");
         }
@@ -321,7 +326,29 @@ impl Work<'_, '_> {
         }
     }
 
-    /// Sets the timer for the next round.
+    fn choose_letters(&mut self) -> Vec<DeadLetter> {
+        let Some(all) = self.context.store.consumer(self.key).map(Consumer::dead_letters).filter(|all| all.count() > 0)
+        else {
+            self.mover.failure = None;
+            self.details.remove_stale(self.context, self.key);
+            return Vec::new();
+        };
+        if let Some(Failure { refused, .. }) =
+            self.mover.failure.as_mut().filter(|it| it.refused.len() > 2 * all.count())
+        {
+            *refused = refused.iter().filter(|seq| all.contains(*seq)).collect();
+        }
+        match self.mover.failure.as_ref().filter(|failure| self.context.now.tick() < failure.retry_at) {
+            Some(Failure { seq: None, .. }) => Vec::new(),
+            Some(Failure { refused, .. }) => all.first_from(0, ROUND_LETTERS_MAX, refused),
+            None => {
+                let from = |from| all.first_from(from, ROUND_LETTERS_MAX, &RoaringTreemap::new());
+                Some(from(self.mover.from)).filter(|ahead| !ahead.is_empty()).unwrap_or_else(|| from(0))
+            }
+        }
+    }
+
+    /// Begins a pause if that is called for, and has the next round begin.
     fn end_round(&mut self) {
         let has_failed = std::mem::take(&mut self.mover.has_round_failed);
         let is_left =
@@ -335,11 +362,12 @@ impl Work<'_, '_> {
             _ => (2 * *round_bytes).clamp(*window_bytes, WINDOW_BYTES_MAX),
         };
         // What is refused again and again takes at most half the time of its way.
-        let pause_ns = failure.as_mut().filter(|_| has_failed).map_or(0, |failure| {
+        if let Some(failure) = failure.as_mut().filter(|failure| has_failed && failure.retry_at <= *sent_at) {
             failure.pause_ns = (2 * failure.pause_ns).clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
-            failure.pause_ns.max((now - *sent_at).min(TIMEOUT_NS_PER_BYTE * *round_bytes as i64))
-        });
-        self.mover.set_timer(self.timers, self.key, Some(now + pause_ns));
+            failure.retry_at =
+                now + failure.pause_ns.max((now - *sent_at).min(TIMEOUT_NS_PER_BYTE * *round_bytes as i64));
+        }
+        self.mover.set_timer(self.timers, self.key, Some(now));
     }
 
     /// Returns `false` if the message has to be read first.
@@ -352,7 +380,7 @@ impl Work<'_, '_> {
         let detail = detail.filter(|_| letter.cause == Cause::Term).unwrap_or_default().to_vec();
         let mut copy = None;
         let got = self.context.store.get(key.stream, seq, |message| {
-            let headers = headers_of(self.entry, letter, message, &detail);
+            let headers = headers_of((self.entry, self.restored), letter, message, &detail);
             copy = headers.map(|headers| (headers.len(), [&headers, message.payload].concat()));
         });
         match (got.unwrap_or(Got::Nothing), copy) {
@@ -396,7 +424,14 @@ impl Work<'_, '_> {
     /// `what` is said of the target.
     fn fail(&mut self, seq: Option<u64>, what: &str) {
         let (now, error) = (self.context.now.tick(), format!("stream {} {what}", self.target));
-        let new = || Failure { error: String::new(), seq, pause_ns: 0, next_warning: now + WARNING_DELAY_NS };
+        let new = || Failure {
+            error: String::new(),
+            seq,
+            pause_ns: 0,
+            retry_at: Tick::MIN,
+            refused: RoaringTreemap::new(),
+            next_warning: now + WARNING_DELAY_NS,
+        };
         let failure = self.mover.failure.get_or_insert_with(new);
         if failure.next_warning <= now {
             failure.next_warning = now + WARNING_INTERVAL_NS;
@@ -406,12 +441,18 @@ impl Work<'_, '_> {
                 error.escape_debug()
             );
         }
+        failure.refused.extend(seq);
         (failure.error, failure.seq, self.mover.has_round_failed) = (error, seq, true);
     }
 }
 
 /// `None` if the message has made too many hops.
-fn headers_of(entry: &ConsumerEntry, letter: DeadLetter, message: &Message<'_>, detail: &[u8]) -> Option<Vec<u8>> {
+fn headers_of(
+    (entry, restored): (&ConsumerEntry, Time),
+    letter: DeadLetter,
+    message: &Message<'_>,
+    detail: &[u8],
+) -> Option<Vec<u8>> {
     let hops = Some(wire::hops(message.headers)).filter(|hops| *hops < HOPS_MAX)? + 1;
     let (ConsumerEntry { stream, name, .. }, Message { seq, time, .. }) = (entry, *message);
     let [seq_text, deliveries, hops] = [seq, letter.deliveries.into(), hops.into()].map(|number| number.to_string());
@@ -427,6 +468,6 @@ fn headers_of(entry: &ConsumerEntry, letter: DeadLetter, message: &Message<'_>, 
         ("Detail", detail),
         ("Hops", hops.as_bytes()),
     ];
-    // The time tells it from a message of an earlier stream with that name.
-    Some(wire::headers(&format!("{stream}.{name}.{seq}.{time}"), &facts, message.headers))
+    // The times tell it from a message of an earlier stream with that name, and from itself before a restore.
+    Some(wire::headers(&format!("{stream}.{name}.{seq}.{time}.{restored}"), &facts, message.headers))
 }

@@ -16,11 +16,13 @@ pub(in crate::jetstream::home) struct TermDetails {
     pub(in crate::jetstream::home) notes: Notes,
     /// The same for streams in memory, which have no notes unless they are replicated.
     unnoted: BTreeMap<StreamId, BTreeMap<Vec<u8>, Vec<u8>>>,
+    /// How many each consumer has got since its stale ones were removed.
+    inserted: BTreeMap<ConsumerKey, u64>,
 }
 
 impl Default for TermDetails {
     fn default() -> Self {
-        Self { notes: Notes::unwritten(IDENTITY), unnoted: BTreeMap::new() }
+        Self { notes: Notes::unwritten(IDENTITY), unnoted: BTreeMap::new(), inserted: BTreeMap::new() }
     }
 }
 
@@ -36,7 +38,11 @@ impl TermDetails {
 
     /// Keeps one, if the disk has room for it.
     pub(super) fn insert(&mut self, context: &mut Context<'_>, key: ConsumerKey, seq: u64, detail: &[u8]) {
-        let of = key.stream;
+        let (of, inserted) = (key.stream, self.inserted.entry(key).or_default());
+        *inserted += 1;
+        if *inserted > 2 * context.store.consumer(key).map_or(0, |consumer| consumer.dead_letters().count()) {
+            self.remove_stale(context, key);
+        }
         if !context.is_replica(of) && context.draft(of).config().is_memory() {
             self.unnoted.entry(of).or_default().insert(name_of(key, seq), detail.to_vec());
         } else if context.store.has_room_for_consumer(of, detail.len(), 0) {
@@ -52,15 +58,20 @@ impl TermDetails {
         }
     }
 
-    /// Removes those of a consumer up to its first dead letter: their messages have gone for a limit, or were acknowledged
-    /// after all. Of one that is deleted, it removes all.
+    /// A consumer is served here no longer.
+    pub(super) fn close(&mut self, key: ConsumerKey) {
+        self.inserted.remove(&key);
+    }
+
+    /// Removes those whose messages have gone for a limit, or were acknowledged after all. Of a deleted consumer, that is all.
     pub(super) fn remove_stale(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
+        self.inserted.remove(&key);
         let (start, consumer) = (key.number.to_be_bytes(), context.store.consumer(key));
         let noted = self.notes.under(&context.store, key.stream, &start).map(|(rest, _)| rest);
         let unnoted = self.unnoted.get(&key.stream).into_iter().flat_map(|unnoted| unnoted.range(start.to_vec()..));
         let names = noted.chain(unnoted.map_while(|(name, _)| name.strip_prefix(&start)));
         let seqs = names.filter_map(|rest| rest.try_into().ok()).map(u64::from_be_bytes);
-        let stale = Vec::from_iter(seqs.take_while(|seq| consumer.is_none_or(|it| !it.dead_letters().contains(*seq))));
+        let stale = Vec::from_iter(seqs.filter(|seq| consumer.is_none_or(|it| !it.dead_letters().contains(*seq))));
         stale.into_iter().for_each(|seq| self.remove(context, key, seq));
     }
 
