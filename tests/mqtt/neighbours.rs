@@ -1,6 +1,6 @@
 //! Devices on servers that are linked, with nats-server among them.
 
-use super::device::{Device, Hello, PUBACK, QOS1};
+use super::device::{Device, Hello, PUBACK, QOS1, RETAIN};
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{Site, cluster, passing};
 use crate::support::{free_port, side_by_side};
@@ -144,4 +144,39 @@ fn a_cluster_without_jetstream_acknowledges_when_all_its_routes_have_said_so() {
     let mut device = publish_unacknowledged(port);
     let _other = Site::start_at(Leat(1), route, &cluster("", &[]));
     device.expect_ack(PUBACK, 1);
+}
+
+const ACCOUNTS: &str = "accounts {
+  A { jetstream: enabled, users: [{user: a, password: x}] }
+  LOCAL { users: [{user: local, password: x}] }
+  SYS { users: [{user: sys, password: x}] }
+}
+system_account: SYS";
+
+/// A server with the domain `hub`.
+fn hub_text(more: &str) -> String {
+    format!("jetstream {{ store_dir: store, domain: hub }}\n{ACCOUNTS}\n{more}")
+}
+
+/// A leafnode that names that domain, and has no JetStream.
+fn start_borrower(port: u16) -> (Site, u16) {
+    let [system, own] = [("sys", "SYS"), ("a", "A")]
+        .map(|(user, account)| format!("{{url: \"nats://{user}:x@127.0.0.1:{port}\", account: {account}}}"));
+    let text = format!("jetstream {{ enabled: false, domain: hub }}\nleafnodes {{ remotes: [{system}, {own}] }}");
+    start(Leat(1), "leaf", &format!("{text}\n{ACCOUNTS}"))
+}
+
+#[test]
+fn frames_may_be_larger_than_what_a_leafnode_takes() {
+    let (port, route) = (free_port(), free_port());
+    let accepting = format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}\n{}", cluster("", &[route]));
+    let (hub, at_hub) = start(Leat(1), "hub", &hub_text(&accepting));
+    let _mate = Site::start_at(Leat(1), route, &hub_text(&format!("server_name: mate\n{}", cluster("", &[hub.route]))));
+    Hello::persistent("first").of("a").connect_to(at_hub);
+    let (_leaf, at_leaf) = start_borrower(port);
+    let mut device = Hello::persistent("d").of("a").connect_to(at_leaf);
+    let payloads = [70_000, (1 << 20) - 200].map(|bytes| "x".repeat(bytes));
+    ["r/0", "r/1"].into_iter().zip(&payloads).for_each(|(topic, it)| device.publish(QOS1 | RETAIN, topic, it));
+    device.subscribe("r/+", 0);
+    payloads.iter().for_each(|payload| assert!(device.next_publish().payload == *payload));
 }

@@ -12,23 +12,31 @@ use crate::shard::slots::ConnSlot;
 use crate::wire::errors::CloseReason;
 use crate::wire::mqtt::control::Fault;
 use crate::wire::mqtt::link::{Action, Answer, Disconnect, FromStore, Outcome, Publication, QUEUED_PREFIX};
+use crate::wire::mqtt::pieces::{Joined, Piece};
 use crate::wire::mqtt::properties::{Marks, mark_queued};
 use crate::wire::mqtt::publish::{Ack, AckKind};
 use crate::wire::mqtt::{Reason, Version};
 
 impl MqttHandler<'_> {
-    /// Takes a frame of the store.
-    pub(super) fn take_frame<I: Io>(&mut self, io: &mut I, account: AccountNo, bytes: bytes::Bytes) {
-        let (link, frame_bytes) = (self.shard.local.mqtt.link(account), bytes.len() as u64);
-        let Some(frame) = FromStore::decode(bytes).ok().filter(|frame| frame.round == link.round.number) else {
-            return;
-        };
-        (link.presence, link.store) = (Presence::Present, frame.store);
-        if frame.number != Some(link.round.frames_heard) {
-            return self.shard.local.begin_round(account);
+    /// Takes a piece of a frame of the store.
+    pub(super) fn take_piece<I: Io>(&mut self, io: &mut I, account: AccountNo, bytes: bytes::Bytes) {
+        let (link, piece_bytes) = (self.shard.local.mqtt.link(account), bytes.len() as u64);
+        let Some(piece) = Piece::parse(bytes).filter(|piece| piece.round == link.round.number) else { return };
+        link.presence = Presence::Present;
+        link.round.heard_bytes += piece_bytes;
+        match link.round.pieces.join(piece) {
+            // On a slow way, the whole may take longer than a link waits.
+            Joined::Part => link.clock.waits_since = link.clock.waits_since.and(Some(self.shard.local.now)),
+            Joined::Frame(frame) => match FromStore::decode(frame) {
+                Ok(frame) => self.take_frame(io, account, frame),
+                Err(_) => self.shard.local.begin_round(account),
+            },
+            Joined::Gap => self.shard.local.begin_round(account),
         }
-        link.round.frames_heard += 1;
-        link.round.heard_bytes += frame_bytes;
+    }
+
+    fn take_frame<I: Io>(&mut self, io: &mut I, account: AccountNo, frame: FromStore) {
+        self.shard.local.mqtt.link(account).store = frame.store;
         for answer in frame.answers {
             self.finish_local_entries(io, account);
             let Some(entry) = self.shard.local.mqtt.link(account).pop_sent() else {

@@ -18,7 +18,7 @@ use crate::wire::mqtt::control::{self, Connack, Fault, Packet};
 use crate::wire::mqtt::link::{self, Action, Answer, Discard, Disconnect, FOREVER_S, Login, Outcome};
 use crate::wire::mqtt::{LENGTH_MAX, Reason, Version, sparkplug, topic};
 
-const CLIENT_ID_BYTES_MAX: usize = 1024;
+pub(super) const CLIENT_ID_BYTES_MAX: usize = 1024;
 /// What the headers of a message add to its packet at most, but for texts and correlation data.
 const HEADER_BYTES: usize = 128;
 pub(super) const ALIAS_MAX: u16 = 64;

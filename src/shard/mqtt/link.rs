@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
-use prost::Message;
 use ring::hmac;
+use smallvec::SmallVec;
 
 use super::Inbox;
 use super::subscribe::Suback;
@@ -19,6 +19,7 @@ use crate::shard::Local;
 use crate::shard::connection::stops::Stop;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::wire::mqtt::link::{Action, Attachment, FRAME_BYTES, Login, Operation, Publication, Subjects, ToStore};
+use crate::wire::mqtt::pieces::Pieces;
 use crate::wire::mqtt::properties::Marks;
 use crate::wire::mqtt::publish::Ack;
 
@@ -81,8 +82,7 @@ pub(super) struct Link {
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub(super) number: u64,
-    frames_sent: u64,
-    pub(super) frames_heard: u64,
+    pub(super) pieces: Pieces,
     pub(super) heard_bytes: u64,
     reported_bytes: u64,
     /// Those that are still to be sent.
@@ -292,8 +292,8 @@ impl Link {
         self.round = Round { number: self.round.number + 1, attachments, ..Round::default() };
     }
 
-    /// The next frame, if there is something to tell or `is_ping`.
-    pub(super) fn next_frame(&mut self, (now, calendar): (u64, Time), is_ping: bool) -> Option<Vec<u8>> {
+    /// The pieces of the next frame, if there is something to tell or `is_ping`.
+    pub(super) fn next_frame(&mut self, (now, calendar): (u64, Time), is_ping: bool) -> Option<SmallVec<[Vec<u8>; 1]>> {
         let round = &mut self.round;
         let attachments = round.attachments.split_off(round.attachments.len().saturating_sub(FRAME_BYTES / 32));
         let (mut operations, begin) = (Vec::new(), round.sent_bytes);
@@ -316,20 +316,10 @@ impl Link {
         } else if round.heard_bytes < round.reported_bytes + REPORT_BYTES {
             return None;
         }
-        (round.frames_sent, round.reported_bytes, self.clock.sent_at) = (round.frames_sent + 1, round.heard_bytes, now);
+        (round.reported_bytes, self.clock.sent_at) = (round.heard_bytes, now);
         let oldest = self.entries.front().map_or(self.last_number + 1, |entry| entry.operation.number);
-        let (number, heard_bytes) = (round.frames_sent - 1, round.heard_bytes);
-        let frame = ToStore {
-            link: self.id,
-            round: round.number,
-            number,
-            heard_bytes,
-            oldest,
-            attachments,
-            operations,
-            is_ping,
-        };
-        Some(frame.encode_to_vec())
+        let frame = ToStore { heard_bytes: round.heard_bytes, oldest, attachments, operations, is_ping };
+        Some(round.pieces.cut(self.id, round.number, &frame))
     }
 }
 

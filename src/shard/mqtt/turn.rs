@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use super::connect::CLIENT_ID_BYTES_MAX;
 use super::link::{LATE_NS, Link, Presence, Then};
 use super::publish::Parts;
 use super::{Inbox, MqttHandler};
@@ -15,6 +16,7 @@ use crate::shard::slots::ConnSlot;
 use crate::wire::errors::CloseReason;
 use crate::wire::mqtt::Reason;
 use crate::wire::mqtt::link::{Action, Arrival, Attachment, LINK_TIMEOUT_NS, Notice};
+use crate::wire::mqtt::pieces::PIECE_BYTES_MAX;
 use crate::wire::mqtt::properties::Marks;
 
 /// Between the pings of a link that waits for the store, and of one that only has sessions there.
@@ -26,7 +28,8 @@ const LINGER_NS: u64 = 30_000_000_000;
 const RIVALRY_NS: u64 = 2_000_000_000;
 /// Most discards that outlast a link's timeout.
 const OWED_MAX: usize = 100_000;
-const ARRIVALS_PER_NOTICE: usize = 100;
+/// A notice is not cut, so it has to be as small as a piece. An arrival adds less than 32 bytes to its client id.
+const ARRIVALS_PER_NOTICE: usize = PIECE_BYTES_MAX / (CLIENT_ID_BYTES_MAX + 32);
 
 impl MqttHandler<'_> {
     /// Does what the links have to do.
@@ -46,7 +49,7 @@ impl MqttHandler<'_> {
             }
             self.shard.local.mqtt.active.insert(account);
             match inbox {
-                Inbox::Frames => self.take_frame(io, account, bytes),
+                Inbox::Frames => self.take_piece(io, account, bytes),
                 Inbox::Notices => self.take_notice(io, account, &bytes),
                 Inbox::Lookup => self.take_lookup(io, account, &bytes),
                 Inbox::Replies => unreachable!("they are delivered at once"),
@@ -98,11 +101,13 @@ impl MqttHandler<'_> {
         let mut is_ping = link.next_ping().is_some_and(|due| due <= now);
         let calendar = io.calendar() - io.now() as i64 + now as i64;
         let mut is_lookup_due = is_ping && is_overdue;
-        while let Some(frame) =
+        while let Some(pieces) =
             self.shard.local.mqtt.link(account).next_frame((now, calendar), std::mem::take(&mut is_ping))
         {
-            let parts = Parts { subject: &subject, reply: b"", headers: b"", payload: &frame };
-            is_lookup_due |= !self.send_for_link(io, self.carrier_of(account), parts);
+            for piece in pieces {
+                let parts = Parts { subject: &subject, reply: b"", headers: b"", payload: &piece };
+                is_lookup_due |= !self.send_for_link(io, self.carrier_of(account), parts);
+            }
         }
         if is_lookup_due {
             self.look_for_store(io, account);

@@ -3,9 +3,9 @@
 //! A *link* is one shard's side, for one account. It sends *operations*, and keeps each until it is answered. The leader of the
 //! store answers in order, when what it tells is committed, and sends the deliveries for the link's connections.
 //!
-//! Frames are numbered from zero in each *round*, in both directions. Whoever misses one ends the round, as does a new leader, which
-//! knows of none. The link then begins the next: it names its sessions, and repeats its operations. Those are numbered across
-//! rounds, so that a leader recognises one that has had its effect.
+//! Frames travel in [pieces](super::pieces), which are numbered from zero in each *round*, in both directions. Whoever misses one
+//! ends the round, as does a new leader, which knows of none. The link then begins the next: it names its sessions, and repeats its
+//! operations. Those are numbered across rounds, so that a leader recognises one that has had its effect.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message, Oneof};
@@ -39,12 +39,12 @@ impl Subjects {
         Self(format!("{PREFIX}{}", data_encoding::HEXLOWER.encode(&Sha256::digest(account)[..16])))
     }
 
-    /// For a [`ToStore`].
+    /// For the pieces of a [`ToStore`].
     pub(crate) fn store(&self) -> Vec<u8> {
         format!("{}.store", self.0).into_bytes()
     }
 
-    /// For a [`FromStore`].
+    /// For those of a [`FromStore`].
     pub(crate) fn link(&self, link: u64) -> Vec<u8> {
         format!("{}.link.{link:x}", self.0).into_bytes()
     }
@@ -94,25 +94,19 @@ pub(crate) struct Arrival {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ToStore {
-    #[prost(fixed64, tag = 1)]
-    pub(crate) link: u64,
-    #[prost(uint64, tag = 2)]
-    pub(crate) round: u64,
-    #[prost(uint64, tag = 3)]
-    pub(crate) number: u64,
-    /// Bytes of the frames that the link has got in this round.
-    #[prost(uint64, tag = 4)]
+    /// Bytes of the pieces that the link has got in this round.
+    #[prost(uint64, tag = 1)]
     pub(crate) heard_bytes: u64,
     /// Operations with lower numbers are not repeated.
-    #[prost(uint64, tag = 5)]
+    #[prost(uint64, tag = 2)]
     pub(crate) oldest: u64,
     /// They come before all operations of a round.
-    #[prost(message, repeated, tag = 6)]
+    #[prost(message, repeated, tag = 3)]
     pub(crate) attachments: Vec<Attachment>,
-    #[prost(message, repeated, tag = 7)]
+    #[prost(message, repeated, tag = 4)]
     pub(crate) operations: Vec<Operation>,
     /// It wants a frame, be it empty.
-    #[prost(bool, tag = 8)]
+    #[prost(bool, tag = 5)]
     pub(crate) is_ping: bool,
 }
 
@@ -287,26 +281,21 @@ pub(crate) struct Fetch {
 /// Its lists are to be taken in the order of its fields.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct FromStore {
-    #[prost(uint64, tag = 1)]
-    pub(crate) round: u64,
-    /// `None` ends the round.
-    #[prost(uint64, optional, tag = 2)]
-    pub(crate) number: Option<u64>,
     /// Tells the store from those of other domains and accounts.
-    #[prost(fixed64, tag = 3)]
+    #[prost(fixed64, tag = 1)]
     pub(crate) store: u64,
     /// One for each operation, in order.
-    #[prost(message, repeated, tag = 4)]
+    #[prost(message, repeated, tag = 2)]
     pub(crate) answers: Vec<Answer>,
     /// What the deliveries refer to.
-    #[prost(message, repeated, tag = 5)]
+    #[prost(message, repeated, tag = 3)]
     pub(crate) messages: Vec<Publication>,
-    #[prost(message, repeated, tag = 6)]
+    #[prost(message, repeated, tag = 4)]
     pub(crate) deliveries: Vec<Delivery>,
-    #[prost(message, repeated, tag = 7)]
+    #[prost(message, repeated, tag = 5)]
     pub(crate) retained: Vec<Retained>,
     /// Connections whose session another one has, or none.
-    #[prost(uint64, repeated, tag = 8)]
+    #[prost(uint64, repeated, tag = 6)]
     pub(crate) displaced: Vec<u64>,
 }
 

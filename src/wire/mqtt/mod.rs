@@ -2,10 +2,11 @@
 //!
 //! [`publish`] reads and writes PUBLISH and its four answers, borrowing from the read buffer. All other packets are left to a
 //! library, behind [`control`]. A [`topic`] is a subject to the rest of the server, and [`properties`] are headers. [`link`] is
-//! what shards and the store of sessions tell each other.
+//! what shards and the store of sessions tell each other, in [`pieces`].
 
 pub(crate) mod control;
 pub(crate) mod link;
+pub(crate) mod pieces;
 pub(crate) mod properties;
 pub(crate) mod publish;
 pub(crate) mod reply;

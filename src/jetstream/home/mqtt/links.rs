@@ -15,6 +15,7 @@ use crate::shard::service::Letter;
 use crate::wire::mqtt::link::{
     Attachment, Delivery, Disconnect, FRAME_BYTES, FromStore, LINK_TIMEOUT_NS, Operation, ToStore,
 };
+use crate::wire::mqtt::pieces::{Joined, Piece, Pieces};
 
 /// A link that is silent for so long has given up, or its server has died.
 pub(super) const SILENCE_NS: i64 = LINK_TIMEOUT_NS * 3 / 2;
@@ -45,8 +46,7 @@ pub(super) struct Link {
 #[derive(Debug, Default)]
 pub(super) struct Round {
     number: u64,
-    frames_heard: u64,
-    frames_sent: u64,
+    pieces: Pieces,
     sent_bytes: u64,
     reported_bytes: u64,
     pub(super) operations: VecDeque<Operation>,
@@ -112,11 +112,12 @@ impl Links {
 }
 
 impl SessionStore {
-    pub(super) fn hear(&mut self, context: &mut Context<'_>, frame: &[u8]) {
-        let Ok(frame) = ToStore::decode(Bytes::copy_from_slice(frame)) else { return };
-        let link = self.links.expect(context.now.tick(), frame.link, || None);
-        if frame.number == 0 && link.round.as_ref().is_none_or(|round| round.number < frame.round) {
-            link.round = Some(Box::new(Round { number: frame.round, ..Round::default() }));
+    pub(super) fn hear(&mut self, context: &mut Context<'_>, piece: &[u8]) {
+        let Some(piece) = Piece::parse(Bytes::copy_from_slice(piece)) else { return };
+        let (id, of_round) = (piece.link, piece.round);
+        let link = self.links.expect(context.now.tick(), id, || None);
+        if piece.number == 0 && link.round.as_ref().is_none_or(|round| round.number < of_round) {
+            link.round = Some(Box::new(Round { number: of_round, ..Round::default() }));
             for number in &link.sessions {
                 self.sessions
                     .get_mut(*number)
@@ -124,25 +125,34 @@ impl SessionStore {
                     .for_each(|it| (it.is_attached, it.is_ready) = (false, false));
             }
         }
-        let is_next = |round: &&mut Box<Round>| (round.number, round.frames_heard) == (frame.round, frame.number);
-        let Some(round) = link.round.as_mut().filter(is_next) else {
-            let end = FromStore { round: frame.round, store: self.id, ..FromStore::default() }.encode_to_vec();
-            let to = self.subjects.link(frame.link);
-            let letter = Letter { payload_bytes: end.len(), ..Letter::publication(self.carrier, &to) };
-            return context.out.post(&letter, |bytes| bytes.extend_from_slice(&end));
+        let round = link.round.as_mut().filter(|round| round.number == of_round);
+        let (frame, round) = match round.map(|round| (round.pieces.join(piece), round)) {
+            Some((Joined::Frame(frame), round)) => (frame, round),
+            Some((Joined::Part, round)) => {
+                // The link's own pings are behind the rest of the frame, which may take longer than it waits.
+                round.is_pinged = true;
+                self.links.activate(id);
+                return;
+            }
+            Some((Joined::Gap, _)) | None => {
+                let (end, to) = (Piece::end_of(id, of_round), self.subjects.link(id));
+                let letter = Letter { payload_bytes: end.len(), ..Letter::publication(self.carrier, &to) };
+                return context.out.post(&letter, |bytes| bytes.extend_from_slice(&end));
+            }
         };
-        (round.frames_heard, round.reported_bytes) = (round.frames_heard + 1, frame.heard_bytes);
+        let Ok(frame) = ToStore::decode(frame) else { return };
+        round.reported_bytes = frame.heard_bytes;
         round.is_pinged |= frame.is_ping;
         round.operations.extend(frame.operations);
         link.record.exceptions.retain(|number, _| *number >= frame.oldest);
-        self.links.activate(frame.link);
+        self.links.activate(id);
         for Attachment { cid, session, next, open_max, stamp } in frame.attachments {
-            let own = self.sessions.get(session).filter(|it| it.owner == (frame.link, cid) && it.is_connected);
+            let own = self.sessions.get(session).filter(|it| it.owner == (id, cid) && it.is_connected);
             let last = next.checked_sub(1).and_then(|nth| self.sessions.stamp_of(session, nth));
             if own.is_some_and(|it| it.queue.agrees_with(next, open_max)) && last.is_none_or(|last| last == stamp) {
                 self.attach(session, next);
             } else {
-                self.displace((frame.link, cid));
+                self.displace((id, cid));
             }
         }
     }
@@ -182,16 +192,17 @@ impl Work<'_, '_> {
         if !std::mem::take(&mut round.is_pinged) && frame == FromStore::default() {
             return;
         }
-        let frame = FromStore { round: round.number, number: Some(round.frames_sent), store: store.id, ..frame }
-            .encode_to_vec();
-        (round.frames_sent, round.sent_bytes, round.frame_bytes) =
-            (round.frames_sent + 1, round.sent_bytes + frame.len() as u64, 0);
+        let pieces = round.pieces.cut(link, round.number, &FromStore { store: store.id, ..frame });
+        round.sent_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+        round.frame_bytes = 0;
         round.in_frame.clear();
         let to = store.subjects.link(link);
         // What a frame says of a queue must not be taken back.
         self.record_progress();
         let (letter, pending) = (Letter::publication(self.store.carrier, &to), self.store.pending);
-        self.writer.agenda.answers.push_message(self.context, self.of, pending, &letter, b"", &frame);
+        for piece in pieces {
+            self.writer.agenda.answers.push_message(self.context, self.of, pending, &letter, b"", &piece);
+        }
     }
 
     /// Ends the connections of links that have been silent for long.

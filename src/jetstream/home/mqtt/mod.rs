@@ -102,10 +102,10 @@ impl SessionStores {
         self.served.contains_key(&of)
     }
 
-    /// Takes the frame of a link.
-    pub(super) fn hear(&mut self, context: &mut Context<'_>, of: StreamId, frame: &[u8]) {
+    /// Takes a piece of a link's frame.
+    pub(super) fn hear(&mut self, context: &mut Context<'_>, of: StreamId, piece: &[u8]) {
         if let Some(store) = self.served.get_mut(&of).filter(|store| store.loading.is_none()) {
-            store.hear(context, frame);
+            store.hear(context, piece);
         }
     }
 
