@@ -179,6 +179,7 @@ impl Router {
                 revoked.push(sub_slot);
             }
         }
+        local.review_shares(slot, &mut revoked);
         for sub_slot in revoked {
             self.feed_all(local, slot);
             let sub = &local.subs[sub_slot];

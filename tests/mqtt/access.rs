@@ -103,6 +103,24 @@ fn a_reload_takes_rights_and_users_away_and_keeps_the_others_connected() {
 }
 
 #[test]
+fn a_member_leaves_its_group_when_a_reload_or_its_next_login_denies_it_a_part() {
+    let (config, server) = start_with("", ACCOUNTS);
+    let [mut all, mut few, mut changed] = [("a", "all"), ("b", "few"), ("c", "all")].map(|(id, user)| {
+        let mut member = Hello::persistent(id).of(user).connect(&server);
+        member.subscribe("$share/g/jobs/#", 1);
+        member
+    });
+    config.reload(&server, &text_of("", &ACCOUNTS.replace("secret.>", "jobs.x")));
+    changed.disconnect();
+    changed = Hello::persistent("c").of("few").connect(&server);
+    // The store answers these behind the removals.
+    [&mut few, &mut changed].into_iter().for_each(|member| member.subscribe("other", 1));
+    let mut publisher = Hello::clean("p").of("all").connect(&server);
+    (0..6).for_each(|_| publisher.publish(QOS1, "jobs/x", "x"));
+    (0..6).for_each(|_| assert_eq!(all.receive(), "2 jobs/x x"));
+}
+
+#[test]
 fn publishes_and_wills_wait_for_the_rate_of_their_account() {
     let (_config, server) =
         start_with("", &format!("{ACCOUNTS}\nleat {{ rates: [{{account: \"*\", messages: 10}}] }}"));

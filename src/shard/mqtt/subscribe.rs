@@ -2,6 +2,8 @@
 //!
 //! A persistent session has them too: its messages at QoS 0 come that way, and they decide what its client may get.
 
+use std::collections::BTreeSet;
+
 use super::MqttHandler;
 use super::link::{Entry, Then};
 use crate::shard::Local;
@@ -34,6 +36,11 @@ pub(super) struct Suback {
 /// The sids of a filter's [subscriptions](Patterns::each). No filter has `##`.
 fn sids(filter: &str) -> impl Iterator<Item = String> {
     std::iter::once(filter.to_owned()).chain(filter.ends_with("/#").then(|| format!("{filter}#")))
+}
+
+/// Takes a session out of shared subscriptions. The store would go on giving it a share, which no other member would get.
+fn leaving(removed: Vec<String>) -> Entry {
+    Entry::new(Action::Change(FilterChange { added: Vec::new(), removed }), Then::Nothing)
 }
 
 impl MqttHandler<'_> {
@@ -74,6 +81,14 @@ impl MqttHandler<'_> {
     /// Subscribes, or changes the options of a subscription. Returns whether it is new.
     pub(super) fn add_filter(&mut self, slot: ConnSlot, filter: &Filter) -> Result<bool, Reason> {
         let patterns = Patterns::of(&filter.text).ok_or(Reason::TopicFilterInvalid)?;
+        let added = self.add_patterns(slot, filter, &patterns);
+        if added.is_err() && patterns.queue.is_some() && self.shard.local.mqtt.client(slot).session.is_some() {
+            self.shard.local.enqueue(slot, leaving(vec![filter.text.clone()]));
+        }
+        added
+    }
+
+    fn add_patterns(&mut self, slot: ConnSlot, filter: &Filter, patterns: &Patterns) -> Result<bool, Reason> {
         let (each, queue) = (patterns.each(), patterns.queue.as_deref());
         if !self.shard.config.fits_control_line(each[0].len() + queue.map_or(0, <[u8]>::len)) {
             return Err(Reason::TopicFilterInvalid);
@@ -131,6 +146,29 @@ impl MqttHandler<'_> {
 }
 
 impl Local {
+    /// Has a persistent session leave the groups of which new permissions do not let it get all. Their subscriptions are added to
+    /// `revoked`, which is sorted.
+    pub(crate) fn review_shares(&mut self, slot: ConnSlot, revoked: &mut Vec<SubSlot>) {
+        if self.mqtt.clients.get(&slot).is_none_or(|client| client.session.is_none()) {
+            return;
+        }
+        let mut lost = BTreeSet::new();
+        for sub in Vec::from_iter(self.conns[slot].subs.iter().copied().filter(|sub| self.subs[*sub].queue.is_some())) {
+            if self.sub_options(sub).qos > 0 && (revoked.binary_search(&sub).is_ok() || self.is_partly_denied(sub)) {
+                let sid = &self.subs[sub].sid;
+                lost.insert(
+                    String::from_utf8_lossy(&sid[..sid.len() - usize::from(sid.ends_with(b"##"))]).into_owned(),
+                );
+            }
+        }
+        if !lost.is_empty() {
+            revoked.extend(lost.iter().flat_map(|it| sids(it)).filter_map(|sid| self.find_sub(slot, sid.as_bytes())));
+            revoked.sort_unstable();
+            revoked.dedup();
+            self.enqueue(slot, leaving(Vec::from_iter(lost)));
+        }
+    }
+
     /// Whether permissions keep messages from a subscription of MQTT. One with a leading wildcard gets no copies anyway.
     fn is_partly_denied(&mut self, sub_slot: SubSlot) -> bool {
         let sub = &self.subs[sub_slot];
