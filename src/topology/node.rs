@@ -112,6 +112,10 @@ impl Node {
         }
     }
 
+    pub(super) fn set_hubs_foreign(&self, are_foreign: bool) {
+        self.shards.state.are_hubs_foreign.store(are_foreign, Relaxed);
+    }
+
     fn follow<T: Clone + 'static>(self: &Rc<Self>, mut values: watch::Receiver<T>, field: fn(&mut Overview) -> &mut T) {
         let node = self.clone();
         let take = move |value| node.update(|overview| *field(overview) = value);

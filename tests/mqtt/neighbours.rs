@@ -167,6 +167,19 @@ fn start_borrower(port: u16) -> (Site, u16) {
 }
 
 #[test]
+fn a_leafnode_without_jetstream_acknowledges_when_it_cannot_use_that_of_its_hub() {
+    side_by_side([Reference, Leat(1)], |kind| {
+        let port = free_port();
+        let (_leaf, at_leaf) = start_borrower(port);
+        Hello::clean("").of("local").connect_to(at_leaf).publish(QOS1, "a", "x");
+        let mut device = Hello::clean("").of("a").connect_to(at_leaf);
+        device.send_publish(QOS1, "a", 1, b"", "x");
+        let _hub = start(kind, "hub", &hub_text(&format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}")));
+        device.expect_ack(PUBACK, 1);
+    });
+}
+
+#[test]
 fn frames_may_be_larger_than_what_a_leafnode_takes() {
     let (port, route) = (free_port(), free_port());
     let accepting = format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}\n{}", cluster("", &[route]));

@@ -42,6 +42,8 @@ pub struct MqttSettings {
     pub(crate) rejects_qos2: bool,
     pub(crate) downgrades_qos2: bool,
     pub(crate) keeper: Keeper,
+    /// The accounts that have a remote. `None` with routes or gateways, behind which there may be more.
+    pub(crate) linked_accounts: Option<Vec<String>>,
 }
 
 /// Whose JetStream may keep the sessions of a server's clients.
@@ -69,7 +71,9 @@ impl MqttSettings {
             None if options.is_clustered() => Keeper::Cluster,
             None => Keeper::Nobody,
         };
-        Self { replicas: given.replicas.or(routes), keeper, ..given }
+        let remotes = options.leafnodes.remotes.iter().filter(|remote| !remote.is_disabled);
+        let linked_accounts = (!options.is_clustered()).then(|| remotes.map(|it| it.account.clone()).collect());
+        Self { replicas: given.replicas.or(routes), keeper, linked_accounts, ..given }
     }
 
     /// Most messages that one side has sent and the other has not finished with.

@@ -1,8 +1,8 @@
 //! Whether an account has a store. The first link that finds none creates it, as a client of JetStream's API.
 //!
 //! Without a store, publishes are acknowledged unstored. So it is absent only if the configuration rules it out, JetStream says so,
-//! or the other servers have said that they have no JetStream. Silence and missing interest prove nothing: they may be an election,
-//! or a route that is not up yet.
+//! or the other servers have said that they have no JetStream for this one. Silence and missing interest prove nothing: they may be
+//! an election, or a route that is not up yet.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -40,9 +40,16 @@ impl MqttHandler<'_> {
         let is_ruled_out = is_told && facts.storage.is_none();
         // The default account has JetStream without anybody having asked for that.
         let is_expected = facts.storage.is_some() && account != AccountNo::DEFAULT;
+        let linked = self.shard.config.mqtt.linked_accounts.as_ref();
+        let has_no_hub = keeper == Keeper::Hub
+            && (self.shard.local.shared.are_hubs_foreign.load(Relaxed)
+                || linked.is_some_and(|names| names.iter().all(|name| **name != *facts.name)));
+        let is_up_to_cluster = keeper == Keeper::Cluster || has_no_hub;
         if keeper == Keeper::Nobody || is_ruled_out {
             self.note_absence(account, false);
-        } else if keeper != Keeper::Cluster || self.shard.router.accounts[account].services.has_jetstream() {
+        } else if has_no_hub && linked.is_some() {
+            self.note_absence(account, false);
+        } else if !is_up_to_cluster || self.shard.router.accounts[account].services.has_jetstream() {
             self.ask_api(io, account, "INFO", b"");
         } else if !is_expected && self.shard.local.shared.is_cluster_without_streams.load(Relaxed) {
             self.note_absence(account, false);

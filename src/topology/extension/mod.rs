@@ -100,6 +100,8 @@ pub(super) struct Extension {
     hubs: RefCell<Vec<(Remote, bool)>>,
     /// The JetStream of the hub, where this server uses that and has none itself.
     borrowed: RefCell<Option<JetStreamId>>,
+    /// The remotes whose hubs had none to borrow, as of the last contact.
+    foreign: RefCell<Vec<Remote>>,
     hub_answered: Notify,
     /// The remotes that make up [`Roster::paths`](crate::shard::service::Roster::paths).
     paths: RefCell<Vec<(Remote, RequestPath)>>,
@@ -147,8 +149,8 @@ fn subject_of(server: &str) -> String {
 
 impl Extension {
     pub(super) fn start(node: Rc<Node>, links: Rc<Links>) -> Rc<Self> {
-        let (started, hubs, borrowed, hub_answered, paths, edges, tunnels) = Default::default();
-        let this = Rc::new(Self { node, links, started, hubs, borrowed, hub_answered, paths, edges, tunnels });
+        let (started, hubs, borrowed, foreign, hub_answered, paths, edges, tunnels) = Default::default();
+        let this = Rc::new(Self { node, links, started, hubs, borrowed, foreign, hub_answered, paths, edges, tunnels });
         this.tell_links();
         if this.awaits_hub() && this.node.settings().info.jetstream {
             tracing::info!(
@@ -165,6 +167,7 @@ impl Extension {
         let settings = self.node.settings();
         let (options, access) = (&settings.options, &settings.access);
         let borrowed = terms.jetstream.clone().filter(|hub| Some(&*hub.domain) == options.borrowed_domain());
+        self.set_foreign(remote, borrowed.is_none() && !terms.is_undecided);
         let own = JetStreamId::of(&self.node);
         let account = access.account_named(remote.account.as_bytes());
         let has_bridge = own.is_some() && account.is_some_and(|account| access.account(account).storage.is_some());
@@ -201,6 +204,21 @@ impl Extension {
             self.hub_answered.notify_one();
         }
         Crossing { tunnels, ..crossing }
+    }
+
+    fn set_foreign(&self, remote: &Remote, is_foreign: bool) {
+        let options = &self.node.settings().options;
+        let is_other = |known: &Remote| !known.connects_as(remote);
+        let is_configured = |known: &Remote| options.extending_remotes().any(|it| it.connects_as(known));
+        self.foreign.borrow_mut().retain(|known| is_other(known) && is_configured(known));
+        self.foreign.borrow_mut().extend(is_foreign.then(|| remote.clone()));
+        self.tell_of_foreign_hubs();
+    }
+
+    fn tell_of_foreign_hubs(&self) {
+        let (options, foreign) = (&self.node.settings().options, self.foreign.borrow());
+        let are_all = options.extending_remotes().all(|remote| foreign.iter().any(|known| known.connects_as(remote)));
+        self.node.set_hubs_foreign(are_all && options.extending_remotes().next().is_some());
     }
 
     /// Takes which requests of its account a remote now carries.
@@ -283,6 +301,7 @@ impl Extension {
         let (mut told, mut due, mut pause) = (None, Instant::now(), ANNOUNCEMENT_INTERVAL);
         loop {
             self.tell_links();
+            self.tell_of_foreign_hubs();
             let own = self.is_edge().then(|| self.introduction()).flatten();
             if own != told || due <= Instant::now() {
                 own.iter().for_each(|own| own.packet(0, Body::Announce).send(&self.node, ALL));
