@@ -121,6 +121,19 @@ fn a_member_leaves_its_group_when_a_reload_or_its_next_login_denies_it_a_part() 
 }
 
 #[test]
+fn clean_sessions_go_on_when_a_reload_takes_jetstream_from_their_account() {
+    // With one shard, the publish finds out for both.
+    let config = Config::new(&text_of("", ACCOUNTS));
+    let server = config.server().shards(1).start();
+    let mut persistent = Hello::persistent("p").of("other").connect(&server);
+    let mut clean = Hello::clean("c").of("other").connect(&server);
+    clean.publish(QOS1, "a", "x");
+    config.reload(&server, &text_of("", &ACCOUNTS.replace("B { jetstream: enabled,", "B {")));
+    clean.publish(QOS1, "a", "x");
+    assert_eq!(persistent.farewell(), None);
+}
+
+#[test]
 fn publishes_and_wills_wait_for_the_rate_of_their_account() {
     let (_config, server) =
         start_with("", &format!("{ACCOUNTS}\nleat {{ rates: [{{account: \"*\", messages: 10}}] }}"));

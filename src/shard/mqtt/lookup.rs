@@ -2,7 +2,7 @@
 //!
 //! Without a store, publishes are acknowledged unstored. So it is absent only if the configuration rules it out, JetStream says so,
 //! or the other servers have said that they have no JetStream for this one. Silence and missing interest prove nothing: they may be
-//! an election, or a route that is not up yet.
+//! an election, or a route that is not up yet. Only the configuration outweighs that a store has been heard.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -14,8 +14,9 @@ use super::{Inbox, MqttHandler};
 use crate::auth::AccountNo;
 use crate::config::listeners::mqtt::Keeper;
 use crate::shard::io::Io;
+use crate::wire::errors::CloseReason;
 use crate::wire::mqtt::link::{STREAM, STREAM_MARK};
-use crate::wire::mqtt::stream;
+use crate::wire::mqtt::{Reason, stream};
 
 const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
 /// How long a store is taken to be absent, unless it is heard of.
@@ -46,7 +47,7 @@ impl MqttHandler<'_> {
                 || linked.is_some_and(|names| names.iter().all(|name| **name != *facts.name)));
         let is_up_to_cluster = keeper == Keeper::Cluster || has_no_hub;
         if keeper == Keeper::Nobody || is_ruled_out {
-            self.note_absence(account, false);
+            self.give_up_store(account);
         } else if has_no_hub && linked.is_some() {
             self.note_absence(account, false);
         } else if !is_up_to_cluster || self.shard.router.accounts[account].services.has_jetstream() {
@@ -54,6 +55,21 @@ impl MqttHandler<'_> {
         } else if !is_expected && self.shard.local.shared.is_cluster_without_streams.load(Relaxed) {
             self.note_absence(account, false);
         }
+    }
+
+    /// The configuration rules a store out. A reload may have done so while there was one, with sessions.
+    fn give_up_store(&mut self, account: AccountNo) {
+        let link = self.shard.local.mqtt.link(account);
+        if std::mem::replace(&mut link.presence, Presence::Unknown) == Presence::Present {
+            for slot in Vec::from_iter(link.by_cid.values().copied()) {
+                if self.shard.local.mqtt.client(slot).session.is_some() {
+                    self.shard.close(slot, CloseReason::Mqtt(Reason::ServerUnavailable));
+                }
+            }
+            // Fetches that were under way ask again, and so find their end.
+            self.shard.local.begin_round(account);
+        }
+        self.note_absence(account, false);
     }
 
     fn has_own_jetstream(&self, account: AccountNo) -> bool {
