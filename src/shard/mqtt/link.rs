@@ -2,7 +2,7 @@
 //!
 //! [`crate::wire::mqtt::link`] describes the protocol.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
@@ -68,6 +68,8 @@ pub(super) struct Link {
     pub(super) by_cid: BTreeMap<u64, ConnSlot>,
     /// How many of them have a persistent session.
     pub(super) sessions: usize,
+    /// Those that wait for retained messages.
+    pub(super) fetchers: BTreeSet<ConnSlot>,
     /// Those that other links have not been told of, and when they have logged in.
     pub(super) arrivals: Vec<(Arc<str>, u64)>,
     entries: VecDeque<Entry>,
@@ -180,6 +182,7 @@ impl Link {
             by_id: HashMap::default(),
             by_cid: BTreeMap::new(),
             sessions: 0,
+            fetchers: BTreeSet::new(),
             arrivals: Vec::new(),
             entries: VecDeque::new(),
             bytes: 0,
@@ -199,6 +202,7 @@ impl Link {
 
     pub(super) fn forget(&mut self, id: &str, (slot, cid): (ConnSlot, u64)) {
         self.by_cid.remove(&cid);
+        self.fetchers.remove(&slot);
         if self.find(id) == Some(slot) {
             self.by_id.remove(id);
         }

@@ -80,6 +80,7 @@ impl Local {
     /// There is no store to ask.
     pub(super) fn end_fetches(&mut self, slot: ConnSlot) {
         self.mqtt.client(slot).fetches = Fetches::default();
+        self.mqtt.link(self.conns[slot].account).fetchers.remove(&slot);
     }
 
     /// A client may have read enough.
@@ -94,10 +95,13 @@ impl Local {
         let Some((_, fetch)) = client.fetches.waiting.front() else { return self.end_fetches(slot) };
         if conn.out.pending() + client.window.waiting_bytes() > self.thresholds.pace_bytes.min(4 * FRAME_BYTES) {
             client.fetches.state = State::AwaitsClient;
+            self.mqtt.link(conn.account).fetchers.remove(&slot);
             return self.due.timers.set(self.now + RETRY_NS, (slot, conn.cid, Timer::Fetch));
         }
         let entry = Entry::new(Action::Fetch(fetch.clone()), Then::Nothing);
-        let number = self.mqtt.link(conn.account).next_number();
+        let link = self.mqtt.link(conn.account);
+        let number = link.next_number();
+        link.fetchers.insert(slot);
         self.mqtt.client(slot).fetches.state = State::Asked(number);
         self.enqueue(slot, entry);
     }

@@ -270,7 +270,8 @@ impl Link {
     fn next_ping(&self) -> Option<u64> {
         match self.clock.waits_since {
             Some(since) => Some(since.max(self.clock.sent_at) + RETRY_NS),
-            None => (self.sessions > 0).then_some(self.clock.sent_at + HEARTBEAT_NS),
+            // Only a later frame shows that one with deliveries or retained messages is lost.
+            None => (self.sessions > 0 || !self.fetchers.is_empty()).then_some(self.clock.sent_at + HEARTBEAT_NS),
         }
     }
 }
