@@ -99,12 +99,12 @@ impl Letter {
         Ok(name)
     }
 
-    /// The message for its origin. `stream` is where the letter is. One that would exceed `bytes_max` has only the headers of
+    /// The message for its origin. `stream` is where the letter is, and `salt` a part of its id. One that would exceed `bytes_max` has only the headers of
     /// its application, with which it has fitted before.
-    pub(super) fn original(&self, stream: &str, bytes_max: usize) -> OwnedMessage {
+    pub(super) fn original(&self, stream: &str, salt: i64, bytes_max: usize) -> OwnedMessage {
         let StoredMessage { seq, time, headers, payload, .. } = &self.0;
         // The time tells it from the letter with its number in an earlier stream of this name.
-        let id = format!("redrive.{stream}.{seq}.{}", time.0.unwrap_or(0));
+        let id = format!("redrive.{stream}.{seq}.{}.{salt}", time.0.unwrap_or(0));
         let added = [(&b"Nats-Expected-Stream"[..], self.origin()), (b"Nats-Msg-Id", id.as_bytes())];
         let is_own = |name: &[u8]| !name.starts_with(HEADER_PREFIX.as_bytes()) && !name.starts_with(b"Nats-");
         let own = || header_fields(headers).filter(move |(name, _)| is_own(name));

@@ -9,8 +9,9 @@ use serde_json::json;
 
 use super::letter::Letter;
 use super::{Letters, complain};
+use crate::base::clock::Time;
 use crate::base::subject::matches;
-use crate::cli::remote::api::StreamInfo;
+use crate::cli::remote::api::{ConsumerInfo, StreamInfo};
 use crate::cli::remote::client::Client;
 use crate::cli::remote::error::{Cause, Error, Result, retry};
 use crate::cli::store_tool::describe::count;
@@ -39,8 +40,8 @@ enum Origin {
 
 struct OpenOrigin {
     info: StreamInfo,
-    /// Those of its consumers, if it has interest retention: it acknowledges other messages too, and drops them.
-    filters: Option<Vec<String>>,
+    /// `None` unless it has interest retention. Then it also acknowledges what none of them wants, and drops that.
+    consumers: Option<Vec<ConsumerInfo>>,
 }
 
 #[derive(Deserialize)]
@@ -112,18 +113,33 @@ impl Sender<'_> {
                 return Ok(None);
             }
         };
-        check_listens(open, letter.subject()).map_err(|why| format!("{name} {why}"))?;
+        check_listens(&open.info, letter.subject()).map_err(|why| format!("{name} {why}"))?;
         let max_msg_size =
             open.info.config["max_msg_size"].as_u64().filter(|max| *max > 0).map_or(usize::MAX, |max| max as usize);
         let bytes_max = self.client.info().max_payload.min(max_msg_size);
-        let ack = retry(async |limit| {
-            let answer = self.client.exchange(letter.original(self.stream, bytes_max), limit).await?;
-            match self.client.read_answer::<PubAck>(name, &answer.payload) {
-                Ok(ack) if ack.stream == name => Ok(ack),
-                Err(error) if error.cause != Cause::Other => Err(error),
-                _ => Err(format!("a subscriber has answered in place of {name}, which may have stored it").into()),
+        let ack = async {
+            let taker = open.taker(letter.subject());
+            if open.consumers.is_some() && taker.is_none() {
+                let subject = String::from_utf8_lossy(letter.subject());
+                return Err(format!("{name} has no consumer for {subject}, and would drop it").into());
             }
-        });
+            // With another consumer it is no duplicate: the stream may have dropped it for the one before.
+            let message = || letter.original(self.stream, taker.unwrap_or(0), bytes_max);
+            let ack = retry(async |limit| {
+                let answer = self.client.exchange(message(), limit).await?;
+                match self.client.read_answer::<PubAck>(name, &answer.payload) {
+                    Ok(ack) if ack.stream == name => Ok(ack),
+                    Err(error) if error.cause != Cause::Other => Err(error),
+                    _ => Err(format!("a subscriber has answered in place of {name}, which may have stored it").into()),
+                }
+            });
+            let ack = ack.await?;
+            if taker.is_some() {
+                open.consumers = Some(self.client.consumers(name).await?);
+            }
+            let has_lost_taker = || format!("a consumer of {name} has gone meanwhile, so it may be dropped").into();
+            (open.taker(letter.subject()) == taker).then_some(ack).ok_or_else(has_lost_taker)
+        };
         ack.await.map(Some).inspect_err(|_| *origin = closed)
     }
 
@@ -158,27 +174,27 @@ impl Sender<'_> {
 impl OpenOrigin {
     async fn find(client: &Client, name: &str) -> Result<Option<Self>> {
         let Some(info) = client.find_stream(name).await? else { return Ok(None) };
-        if info.config["retention"] != "interest" {
-            return Ok(Some(Self { info, filters: None }));
-        }
-        let mut filters = Vec::new();
-        for consumer in client.consumers(name).await? {
-            let config = ConsumerConfig::deserialize(&consumer.config).map_err(|error| error.to_string())?;
-            filters.extend(config.filters().cloned().chain(config.filters().next().is_none().then(|| ">".to_owned())));
-        }
-        Ok(Some(Self { info, filters: Some(filters) }))
+        let consumers = if info.config["retention"] == "interest" { Some(client.consumers(name).await?) } else { None };
+        Ok(Some(Self { info, consumers }))
+    }
+
+    /// When the oldest consumer that wants a subject was created.
+    fn taker(&self, subject: &[u8]) -> Option<Time> {
+        let wants = |config: ConsumerConfig| {
+            config.filters().next().is_none() || config.filters().any(|filter| matches(filter.as_bytes(), subject))
+        };
+        let takers =
+            self.consumers.iter().flatten().filter(|it| ConsumerConfig::deserialize(&it.config).is_ok_and(wants));
+        takers.map(|consumer| consumer.created.0.unwrap_or(0)).min()
     }
 }
 
-/// The error says what keeps the stream from storing and acknowledging a message under this very subject.
-fn check_listens(origin: &OpenOrigin, subject: &[u8]) -> Result<(), String> {
-    let (config, shown) = (&origin.info.config, String::from_utf8_lossy(subject));
+/// The error says what keeps the stream from acknowledging a message under this very subject.
+fn check_listens(stream: &StreamInfo, subject: &[u8]) -> Result<(), String> {
+    let (config, shown) = (&stream.config, String::from_utf8_lossy(subject));
     let mut patterns = config["subjects"].as_array().into_iter().flatten().filter_map(|pattern| pattern.as_str());
     if !patterns.any(|pattern| matches(pattern.as_bytes(), subject)) {
         return Err(format!("does not listen to {shown}"));
-    }
-    if origin.filters.as_ref().is_some_and(|all| !all.iter().any(|filter| matches(filter.as_bytes(), subject))) {
-        return Err(format!("has no consumer for {shown}, and would drop it"));
     }
     if config["no_ack"] == true {
         return Err("acknowledges nothing (no_ack)".to_owned());
