@@ -82,22 +82,16 @@ impl DeadLetterView<'_> {
         self.own.causes.contains_key(&seq) || self.own.earlier.contains(seq) && self.exhausted.contains(seq)
     }
 
-    /// The first `count` from a sequence number on, but for some.
-    pub(crate) fn first_from(self, from: u64, count: usize, except: &RoaringTreemap) -> Vec<DeadLetter> {
-        let mut earlier = (&self.own.earlier & self.exhausted) - except;
-        earlier.remove_range(..from);
-        let earlier = earlier.iter().take(count);
-        let earlier = earlier.map(|seq| DeadLetter { seq, cause: Cause::MaxDeliver, deliveries: self.max_deliver });
-        let held = self.own.causes.range(from..).filter(|(seq, _)| !except.contains(**seq)).take(count).map(
-            |(&seq, &cause)| {
-                let place = self.ledger.find(seq).expect("the ledger has each dead letter");
-                DeadLetter { seq, cause, deliveries: self.ledger.get(place).deliveries }
-            },
-        );
-        let mut letters = Vec::from_iter(earlier.chain(held));
-        letters.sort_unstable_by_key(|letter| letter.seq);
-        letters.truncate(count);
-        letters
+    pub(crate) fn seqs(self) -> RoaringTreemap {
+        let mut seqs = &self.own.earlier & self.exhausted;
+        seqs.extend(self.own.causes.keys());
+        seqs
+    }
+
+    pub(crate) fn get(self, seq: u64) -> Option<DeadLetter> {
+        let cause = self.own.causes.get(&seq).copied().or_else(|| self.contains(seq).then_some(Cause::MaxDeliver))?;
+        let deliveries = self.ledger.find(seq).map_or(self.max_deliver, |place| self.ledger.get(place).deliveries);
+        Some(DeadLetter { seq, cause, deliveries })
     }
 }
 

@@ -156,7 +156,7 @@ impl ConsumerHandler<'_> {
                 Some(detail) => details.insert(context, key, seq, detail.as_bytes()),
                 None => details.remove(context, key, seq),
             }
-            self.consumers.queues.wake(key);
+            self.consumers.queues.failed(key, seq);
         }
         let is_removed = || context.store.stream(key.stream).is_some_and(|it| seq <= it.last_seq() && !it.is_live(seq));
         match verdict {

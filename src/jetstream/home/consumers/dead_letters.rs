@@ -1,17 +1,16 @@
 //! Copies dead letters to their targets, and acknowledges each when its copy is committed there.
 //!
-//! A consumer's *mover* works in rounds. It chooses some dead letters, waits until the records that say so are committed, reads and
-//! sends them, and waits for the answers. After a round with a failure it pauses, and then goes on behind the last one. If the target
-//! has only refused some letters, new ones do not wait for that pause. Nothing of a mover is recorded: a new leader sends again what is
+//! A consumer's *mover* works in rounds. It [chooses](super::attempts) some dead letters, waits until the records that say so are
+//! committed, reads and sends them, and waits for the answers. Nothing of a mover is recorded: a new leader sends again what is
 //! left, and the target knows a copy by its id.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use foldhash::fast::RandomState;
 use indexmap::IndexSet;
-use roaring::RoaringTreemap;
 use serde::Deserialize;
 
+use super::attempts::{Attempts, Outcome};
 use super::term_details::TermDetails;
 use super::{ConsumerEntry, Consumers};
 use crate::auth::AccountNo;
@@ -39,8 +38,8 @@ const TURN_MOVERS_MAX: usize = 64;
 /// For the answers of a round, and more for each of its bytes.
 const TIMEOUT_NS: i64 = 2_000_000_000;
 const TIMEOUT_NS_PER_BYTE: i64 = 10_000;
-const PAUSE_NS_MIN: i64 = 50_000_000;
-const PAUSE_NS_MAX: i64 = 2_000_000_000;
+/// How often a mover looks whether its stream is served.
+const POLL_NS: i64 = 50_000_000;
 /// The log hears of a failure once it has lasted so long, which an election does not, and then so often.
 const WARNING_DELAY_NS: i64 = 5_000_000_000;
 const WARNING_INTERVAL_NS: i64 = 60_000_000_000;
@@ -64,31 +63,25 @@ struct Mover {
     /// For the answers.
     subscription: Subscription,
     token: u64,
-    /// The next round begins here.
-    from: u64,
+    attempts: Attempts,
     /// Of this round: what is yet to be sent, the commit that this waits for, and what is not answered.
-    unsent: VecDeque<DeadLetter>,
+    unsent: VecDeque<u64>,
     pending: Pending,
     unanswered: BTreeSet<u64>,
     round_bytes: usize,
     window_bytes: usize,
     sent_at: Tick,
-    has_round_failed: bool,
+    outcome: Outcome,
     /// When answers are overdue, or a pause is over.
     due: Option<Tick>,
     failure: Option<Failure>,
     stored: u64,
 }
 
-/// From a failure until a round succeeds, and the letter that it was about has gone.
+/// The last one, while [`Attempts::is_failing`].
 #[derive(Debug)]
 struct Failure {
     error: String,
-    seq: Option<u64>,
-    pause_ns: i64,
-    /// The end of the pause.
-    retry_at: Tick,
-    refused: RoaringTreemap,
     next_warning: Tick,
 }
 
@@ -125,6 +118,11 @@ impl Movers {
 
     pub(in crate::jetstream::home) fn wake(&mut self, key: ConsumerKey) {
         self.woken.insert(key);
+    }
+
+    pub(super) fn add_letter(&mut self, key: ConsumerKey, seq: u64) {
+        self.all.get_mut(&key).into_iter().for_each(|mover| mover.attempts.add(seq));
+        self.wake(key);
     }
 
     /// Whether a turn is due, given that a read `has_found` something or not.
@@ -166,14 +164,14 @@ impl Movers {
         let mover = Mover {
             subscription,
             token,
-            from: 0,
+            attempts: Attempts::default(),
             unsent,
             pending: Pending::NONE,
             unanswered,
             round_bytes: 0,
             window_bytes: WINDOW_BYTES_MIN,
             sent_at: Tick::default(),
-            has_round_failed: false,
+            outcome: Outcome::Done,
             due: None,
             failure: None,
             stored: 0,
@@ -207,7 +205,7 @@ impl Consumers {
             let is_served = stream.account.is_some() && !stream.intake.has_yielded;
             let Some(mut work) = self.work(context, streams, timers, key) else { continue };
             if !is_served {
-                work.mover.set_timer(work.timers, key, Some(work.context.now.tick() + PAUSE_NS_MIN));
+                work.mover.set_timer(work.timers, key, Some(work.context.now.tick() + POLL_NS));
             } else if work.step(interest) {
                 self.queues.movers.waiting.insert(key);
             }
@@ -233,7 +231,7 @@ impl Consumers {
         match serde_json::from_slice::<Answer>(mail.payload).ok().filter(|answer| answer.stream == work.target) {
             None => return,
             Some(Answer { error: Some(error), .. }) => {
-                work.fail(Some(seq), &format!("refuses message {seq}: {}", error.description))
+                work.fail(Outcome::Refused, &format!("refuses message {seq}: {}", error.description))
             }
             Some(Answer { error: None, .. }) => work.stored(seq),
         }
@@ -274,14 +272,12 @@ impl Work<'_, '_> {
         let now = self.context.now.tick();
         if self.mover.unsent.is_empty() {
             if self.mover.unanswered.is_empty() {
-                let retry_at = self.mover.failure.as_ref().map(|failure| failure.retry_at).filter(|at| now < *at);
-                self.mover.set_timer(self.timers, self.key, retry_at);
                 self.begin_round(interest);
             } else if self.mover.due.is_some_and(|due| now < due) {
                 return false;
             } else {
                 self.mover.unanswered.clear();
-                self.fail(None, "does not answer");
+                self.fail(Outcome::Unreachable, "does not answer");
             }
         }
         if !self.mover.unsent.is_empty() && !self.context.is_committed(self.key.stream, self.mover.pending) {
@@ -289,93 +285,70 @@ impl Work<'_, '_> {
         }
         self.mover.pending = Pending::NONE;
         let has_letters = !self.mover.unsent.is_empty();
-        while let Some(&letter) = self.mover.unsent.front().filter(|_| self.mover.round_bytes < self.mover.window_bytes)
-        {
-            if !self.send(letter) {
+        while let Some(&seq) = self.mover.unsent.front().filter(|_| self.mover.round_bytes < self.mover.window_bytes) {
+            if !self.send(seq) {
                 return true;
             }
             self.mover.unsent.pop_front();
-            if self.mover.failure.as_ref().is_none_or(|failure| failure.retry_at <= now) {
-                self.mover.from = letter.seq + 1;
-            }
         }
         self.mover.unsent.clear();
         if !self.mover.unanswered.is_empty() {
             self.mover.sent_at = now;
             let timeout_ns = TIMEOUT_NS + TIMEOUT_NS_PER_BYTE * self.mover.round_bytes as i64;
             self.mover.set_timer(self.timers, self.key, Some(now + timeout_ns));
-        } else if has_letters || self.mover.has_round_failed {
+        } else if has_letters || self.mover.outcome != Outcome::Done {
             self.end_round();
         }
         false
     }
 
     fn begin_round(&mut self, interest: &mut dyn Interest) {
-        (self.mover.round_bytes, self.mover.sent_at) = (0, self.context.now.tick());
-        let (key, letters) = (self.key, self.choose_letters());
-        if letters.is_empty() {
-            self.mover.unsent = VecDeque::new();
+        let (key, now, mover) = (self.key, self.context.now.tick(), &mut *self.mover);
+        let Some(all) = self.context.store.consumer(key).map(Consumer::dead_letters).filter(|all| all.count() > 0)
+        else {
+            (mover.attempts, mover.failure, mover.unsent) = Default::default();
+            mover.set_timer(self.timers, key, None);
+            return self.details.remove_stale(self.context, key);
+        };
+        (mover.round_bytes, mover.sent_at) = (0, now);
+        mover.attempts.reconcile(all.count(), || all.seqs());
+        let seqs = mover.attempts.choose(now, ROUND_LETTERS_MAX);
+        mover.set_timer(self.timers, key, mover.attempts.paused_until());
+        if seqs.is_empty() {
             return;
         }
         if !interest.is_named(self.mover.subscription.account, &wire::target_subject(self.account, self.target), b"") {
-            return self.fail(None, "does not exist, has no leader, or does not take dead letters");
+            return self.fail(Outcome::Unreachable, "does not exist, has no leader, or does not take dead letters");
         }
         match self.context.store.sync_consumer(self.context.now, key) {
-            Some(pending) => (self.mover.unsent, self.mover.pending) = (letters.into(), pending),
-            None => self.fail(None, "gets nothing while the consumer's disk is full"),
+            Some(pending) => (self.mover.unsent, self.mover.pending) = (seqs.into(), pending),
+            None => self.fail(Outcome::Unreachable, "gets nothing while the consumer's disk is full"),
         }
     }
 
-    fn choose_letters(&mut self) -> Vec<DeadLetter> {
-        let Some(all) = self.context.store.consumer(self.key).map(Consumer::dead_letters).filter(|all| all.count() > 0)
-        else {
-            self.mover.failure = None;
-            self.details.remove_stale(self.context, self.key);
-            return Vec::new();
-        };
-        if let Some(Failure { refused, .. }) =
-            self.mover.failure.as_mut().filter(|it| it.refused.len() > 2 * all.count())
-        {
-            *refused = refused.iter().filter(|seq| all.contains(*seq)).collect();
-        }
-        match self.mover.failure.as_ref().filter(|failure| self.context.now.tick() < failure.retry_at) {
-            Some(Failure { seq: None, .. }) => Vec::new(),
-            Some(Failure { refused, .. }) => all.first_from(0, ROUND_LETTERS_MAX, refused),
-            None => {
-                let from = |from| all.first_from(from, ROUND_LETTERS_MAX, &RoaringTreemap::new());
-                Some(from(self.mover.from)).filter(|ahead| !ahead.is_empty()).unwrap_or_else(|| from(0))
-            }
-        }
-    }
-
-    /// Begins a pause if that is called for, and has the next round begin.
+    /// Has the next round begin.
     fn end_round(&mut self) {
-        let has_failed = std::mem::take(&mut self.mover.has_round_failed);
-        let is_left =
-            |seq| self.context.store.consumer(self.key).is_some_and(|consumer| consumer.dead_letters().contains(seq));
-        self.mover.failure.take_if(|failure| !has_failed && !failure.seq.is_some_and(is_left));
-        let (now, Mover { round_bytes, window_bytes, sent_at, failure, .. }) =
-            (self.context.now.tick(), &mut *self.mover);
-        *window_bytes = match now - *sent_at {
-            _ if has_failed => WINDOW_BYTES_MIN,
-            QUICK_NS.. => WINDOW_BYTES_MIN.max(*window_bytes / 2),
-            _ => (2 * *round_bytes).clamp(*window_bytes, WINDOW_BYTES_MAX),
+        let (now, mover) = (self.context.now.tick(), &mut *self.mover);
+        let (outcome, round_ns) = (std::mem::take(&mut mover.outcome), now - mover.sent_at);
+        mover.window_bytes = match round_ns {
+            _ if outcome != Outcome::Done => WINDOW_BYTES_MIN,
+            QUICK_NS.. => WINDOW_BYTES_MIN.max(mover.window_bytes / 2),
+            _ => (2 * mover.round_bytes).clamp(mover.window_bytes, WINDOW_BYTES_MAX),
         };
         // What is refused again and again takes at most half the time of its way.
-        if let Some(failure) = failure.as_mut().filter(|failure| has_failed && failure.retry_at <= *sent_at) {
-            failure.pause_ns = (2 * failure.pause_ns).clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
-            failure.retry_at =
-                now + failure.pause_ns.max((now - *sent_at).min(TIMEOUT_NS_PER_BYTE * *round_bytes as i64));
-        }
-        self.mover.set_timer(self.timers, self.key, Some(now));
+        mover.attempts.end_round(now, outcome, round_ns.min(TIMEOUT_NS_PER_BYTE * mover.round_bytes as i64));
+        mover.failure.take_if(|_| !mover.attempts.is_failing());
+        mover.set_timer(self.timers, self.key, Some(now));
     }
 
     /// Returns `false` if the message has to be read first.
-    fn send(&mut self, letter: DeadLetter) -> bool {
-        let (key, seq) = (self.key, letter.seq);
-        if !self.context.store.consumer(key).is_some_and(|consumer| consumer.dead_letters().contains(seq)) {
+    fn send(&mut self, seq: u64) -> bool {
+        let key = self.key;
+        let Some(letter) = self.context.store.consumer(key).and_then(|consumer| consumer.dead_letters().get(seq))
+        else {
+            self.mover.attempts.forget(seq);
             return true;
-        }
+        };
         let detail = self.details.get(&self.context.store, key, seq);
         let detail = detail.filter(|_| letter.cause == Cause::Term).unwrap_or_default().to_vec();
         let mut copy = None;
@@ -400,9 +373,10 @@ impl Work<'_, '_> {
             }
             (Got::Message, None) => self.abandon(seq, &format!("it has been a dead letter {HOPS_MAX} times")),
             (Got::Unreadable(error @ ReadError::Damaged(_)), _) => self.abandon(seq, &error.to_string()),
-            (Got::Unreadable(error), _) => self.fail(Some(seq), &format!("does not get message {seq}: {error}")),
+            (Got::Unreadable(error), _) => self.fail(Outcome::Refused, &format!("does not get message {seq}: {error}")),
             (Got::Nothing, _) => _ = self.context.store.with_consumer(key, |consumer| consumer.removed(seq, seq)),
         }
+        self.mover.attempts.sent(seq);
         true
     }
 
@@ -410,6 +384,7 @@ impl Work<'_, '_> {
         if self.context.store.with_consumer(self.key, |consumer| consumer.dead_letter_stored(seq)) == Some(true) {
             self.mover.stored += 1;
         }
+        self.mover.attempts.stored(seq);
         self.details.remove(self.context, self.key, seq);
     }
 
@@ -422,16 +397,9 @@ impl Work<'_, '_> {
     }
 
     /// `what` is said of the target.
-    fn fail(&mut self, seq: Option<u64>, what: &str) {
+    fn fail(&mut self, outcome: Outcome, what: &str) {
         let (now, error) = (self.context.now.tick(), format!("stream {} {what}", self.target));
-        let new = || Failure {
-            error: String::new(),
-            seq,
-            pause_ns: 0,
-            retry_at: Tick::MIN,
-            refused: RoaringTreemap::new(),
-            next_warning: now + WARNING_DELAY_NS,
-        };
+        let new = || Failure { error: String::new(), next_warning: now + WARNING_DELAY_NS };
         let failure = self.mover.failure.get_or_insert_with(new);
         if failure.next_warning <= now {
             failure.next_warning = now + WARNING_INTERVAL_NS;
@@ -441,8 +409,7 @@ impl Work<'_, '_> {
                 error.escape_debug()
             );
         }
-        failure.refused.extend(seq);
-        (failure.error, failure.seq, self.mover.has_round_failed) = (error, seq, true);
+        (failure.error, self.mover.outcome) = (error, self.mover.outcome.max(outcome));
     }
 }
 

@@ -192,7 +192,7 @@ impl Outlet<'_> {
             Event::MaxDeliveries { seq, deliveries, .. } => {
                 let event = ConsumerEvent::MaxDeliveries { stream_seq: seq, deliveries };
                 entry.advisory(self.now, self.server, event).post(out);
-                self.home.consumers.queues.wake(consumer);
+                self.home.consumers.queues.failed(consumer, seq);
             }
             Event::Terminated { seq, consumer_seq, deliveries, by: TerminatedBy::Removal } => {
                 let reason = "Unacknowledged message was deleted";

@@ -2,6 +2,7 @@
 
 mod acks;
 pub(super) mod archived;
+mod attempts;
 mod copiers;
 pub(super) mod dead_letters;
 pub(super) mod delivery;

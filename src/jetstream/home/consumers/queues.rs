@@ -50,8 +50,10 @@ impl ConsumerHandler<'_> {
             }
         });
         if !is_plain {
+            if settings.dead_letter.is_some() {
+                queues.movers.wake(key);
+            }
             queues.settings.insert(key, settings);
-            queues.wake(key);
         }
     }
 }
@@ -72,10 +74,10 @@ impl Home {
 }
 
 impl Queues {
-    /// A consumer may have a new dead letter.
-    pub(super) fn wake(&mut self, key: ConsumerKey) {
+    /// A message has failed for good, and may be a dead letter now.
+    pub(super) fn failed(&mut self, key: ConsumerKey, seq: u64) {
         if self.settings.get(&key).is_some_and(|settings| settings.dead_letter.is_some()) {
-            self.movers.wake(key);
+            self.movers.add_letter(key, seq);
         }
     }
 

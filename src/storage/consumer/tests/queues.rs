@@ -122,7 +122,7 @@ fn dead_letters_that_lose_their_target_stay_and_go_to_the_next() {
     configure(&mut rig.consumer, Causes::default());
     assert_eq!((rig.seqs(), rig.consumer.is_done_with(1), rig.consumer.dead_letters().count()), (vec![2], false, 0));
     configure(&mut rig.consumer, Causes::ALL);
-    assert_eq!(rig.consumer.dead_letters().first_from(0, 10, &Default::default()).len(), 1);
+    assert_eq!(rig.consumer.dead_letters().seqs().len(), 1);
     assert!(rig.consumer.dead_letter_stored(1) && rig.consumer.is_done_with(1));
 }
 
@@ -155,7 +155,8 @@ fn random_workers_and_crashes_keep_the_order_and_lose_nothing() {
                 }
                 3..6 => settled = matches!(rig.consumer.ack(rig.now, held), Reply::Done(_)).then_some(held),
                 6..8 => {
-                    for letter in rig.consumer.dead_letters().first_from(0, 1, &Default::default()) {
+                    let all = rig.consumer.dead_letters();
+                    if let Some(letter) = all.seqs().min().and_then(|seq| all.get(seq)) {
                         assert_eq!(letter.cause == Cause::Term, terminated.contains(&letter.seq), "seed {seed}");
                         assert_eq!(letter.deliveries, counts[&letter.seq], "seed {seed}");
                         settled = rig.consumer.dead_letter_stored(letter.seq).then_some(letter.seq);
