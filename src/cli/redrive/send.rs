@@ -123,8 +123,9 @@ impl Sender<'_> {
                 let subject = String::from_utf8_lossy(letter.subject());
                 return Err(format!("{name} has no consumer for {subject}, and would drop it").into());
             }
-            // With another consumer it is no duplicate: the stream may have dropped it for the one before.
-            let message = || letter.original(self.stream, taker.unwrap_or(0), bytes_max);
+            // Such a stream also remembers the id of what it has dropped, so no later run may use that again.
+            let salt = taker.map_or(0, |_| fastrand::i64(1..));
+            let message = || letter.original(self.stream, salt, bytes_max);
             let ack = retry(async |limit| {
                 let answer = self.client.exchange(message(), limit).await?;
                 match self.client.read_answer::<PubAck>(name, &answer.payload) {
