@@ -16,6 +16,7 @@ use super::{ConsumerEntry, Consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
 use crate::config::queues::Cause;
+use crate::jetstream::api::errors;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::table::Streams;
 use crate::jetstream::home::{Context, Timer, Timers};
@@ -108,6 +109,7 @@ struct Answer {
 
 #[derive(Deserialize)]
 struct AnswerError {
+    err_code: u16,
     description: String,
 }
 
@@ -231,6 +233,9 @@ impl Consumers {
         match serde_json::from_slice::<Answer>(mail.payload).ok().filter(|answer| answer.stream == work.target) {
             None => return,
             Some(Answer { error: Some(error), .. }) => {
+                if error.err_code == errors::MESSAGE_TOO_LARGE.err_code {
+                    work.mover.attempts.too_large(seq);
+                }
                 work.fail(Outcome::Refused, &format!("refuses message {seq}: {}", error.description))
             }
             Some(Answer { error: None, .. }) => work.stored(seq),
