@@ -245,7 +245,7 @@ impl Consumer {
     pub(crate) fn blocked_key(&self) -> Option<BlockedKey<'_>> {
         let keys = self.keys.as_ref()?;
         let chains = keys.heads.iter().filter_map(|(head, hash)| Some((*head, keys.busy[hash].as_deref()?)));
-        let chains = chains.filter(|(_, chain)| chain.seqs.back().is_some_and(|seq| self.ledger.find(*seq).is_some()));
+        let chains = chains.filter(|(_, chain)| chain.seqs.iter().rev().any(|seq| self.ledger.find(*seq).is_some()));
         let weight = |chain: &Chain| if self.ledger.parked() >= PARKED_MAX { chain.seqs.len() } else { 0 };
         let (head, chain) = chains.max_by_key(|(head, chain)| (weight(chain), Reverse(*head)))?;
         Some(BlockedKey { name: &chain.name, head, waiting: chain.seqs.len().min(self.ledger.parked()) })
