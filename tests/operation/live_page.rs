@@ -117,7 +117,7 @@ fn any_server_shows_the_streams_of_the_others_and_why_consumers_stand_still() {
         ("c4", "paused", json!({"pause_until": "2200-01-01T00:00:00Z"})),
         ("c5", "a key is stuck", json!({"metadata": {"leat.order_by": "subject"}})),
         (
-            "c6",
+            "c0",
             "dead letters wait",
             json!({"max_deliver": 1, "backoff": [1], "metadata": {"leat.dead_letter": "GONE"}}),
         ),
@@ -127,8 +127,8 @@ fn any_server_shows_the_streams_of_the_others_and_why_consumers_stand_still() {
         caller.expect(&format!("CONSUMER.CREATE.FAR.{name}"), &json!({"stream_name": "FAR", "config": config}));
         expected[name] = json!(state);
     }
-    for name in ["c1", "c5", "c6"] {
-        caller.send(&format!("$JS.API.CONSUMER.MSG.NEXT.FAR.{name}"), &[], "1");
+    for name in ["c1", "c5", "c0"] {
+        caller.send(&format!("$JS.API.CONSUMER.MSG.NEXT.FAR.{name}"), &[], "2");
     }
     browse("elsewhere", &format!("{}/live", cluster[0].monitor_url()), &expected, |_| cluster.kill(2));
 }
