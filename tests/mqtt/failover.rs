@@ -15,13 +15,13 @@ pub(super) fn start_with(keys: &str) -> Cluster {
     })
 }
 
-/// Takes so many messages at QoS 2, with all their steps. None may be published twice on one connection.
+/// Takes so many messages at QoS 2, with all their steps. None may be published or released twice on one connection.
 fn receive_exactly_once(device: &mut Device, count: usize) -> Vec<String> {
     let (mut payloads, mut open) = (Vec::new(), std::collections::BTreeSet::new());
     while payloads.len() < count || !open.is_empty() {
         let (first, body) = device.next_packet().expect("the connection outlasts the election");
         if first == PUBREL {
-            open.remove(&body[..2]);
+            assert!(open.remove(&body[..2]), "a second PUBREL");
             device.send(PUBCOMP, &body[..2]);
         } else {
             let message = device.parse_publish(first, &body);
@@ -55,6 +55,23 @@ fn connections_outlast_the_death_of_the_leader_and_get_each_message_once() {
         }
         assert_eq!(received.join().unwrap(), Vec::from_iter((1..=COUNT).map(|id| id.to_string())));
     });
+}
+
+#[test]
+fn a_new_leader_does_not_release_again_what_the_connection_has_released() {
+    let mut cluster = start_with("");
+    let (mut publisher, mut subscriber) =
+        (Hello::clean("p").connect(&cluster[0]), Hello::persistent("s").connect(&cluster[1]));
+    subscriber.subscribe("a", 2);
+    cluster.await_current(STREAM);
+    cluster.make_leader(STREAM, 2);
+    publisher.publish(QOS2, "a", "before");
+    let id = subscriber.next_publish().id;
+    subscriber.ack(PUBREC, id);
+    subscriber.expect_ack(PUBREL, id);
+    cluster.kill(2);
+    publisher.publish(QOS2, "a", "after");
+    assert_eq!(subscriber.next_publish().payload, "after");
 }
 
 #[test]

@@ -87,12 +87,17 @@ impl Local {
     pub(super) fn deliver_queued(&mut self, slot: ConnSlot, delivery: &Delivery, message: Option<&Publication>) {
         let (client, packet_id) = (self.mqtt.client(slot), queue_packet_id(delivery.number));
         let Some(session) = &mut client.session else { return };
-        if delivery.number >= session.next {
+        let is_new = delivery.number >= session.next;
+        if is_new {
             (session.next, session.stamp) = (delivery.number + 1, delivery.stamp);
         }
         let Some(message) = message else {
-            client.window.expect(packet_id, AckKind::Pubcomp);
-            return self.write_ack(slot, Ack::new(AckKind::Pubrel, packet_id, None));
+            // The store repeats its releases in each round. Some clients take a second PUBREL on one connection for an error.
+            if is_new || client.window.awaits_release(packet_id) {
+                client.window.expect(packet_id, AckKind::Pubcomp);
+                self.write_ack(slot, Ack::new(AckKind::Pubrel, packet_id, None));
+            }
+            return;
         };
         let (subject, is_retained) = (&message.subject[..], Marks::of(&message.headers).retain);
         if is_retained {

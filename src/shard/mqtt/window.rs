@@ -11,7 +11,7 @@ use crate::wire::mqtt::publish::{Ack, AckKind};
 #[derive(Debug, Default)]
 pub(super) struct Window {
     size: u16,
-    /// By packet id: the answer that is to come next.
+    /// By packet id: the packet that is to come next. A PUBREL is the server's.
     in_flight: HashMap<u16, AckKind, RandomState>,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
@@ -75,11 +75,18 @@ impl Window {
     pub(super) fn take(&mut self, ack: Ack) -> bool {
         let Some(expected) = self.in_flight.get_mut(&ack.packet_id) else { return false };
         match (ack.kind, *expected) {
-            (AckKind::Pubrec, AckKind::Pubrec | AckKind::Pubcomp) if !ack.is_refusal() => *expected = AckKind::Pubcomp,
+            (AckKind::Pubrec, AckKind::Pubrec | AckKind::Pubrel | AckKind::Pubcomp) if !ack.is_refusal() => {
+                *expected = if ack.packet_id <= self.queue_ids { AckKind::Pubrel } else { AckKind::Pubcomp };
+            }
             (kind, expected) if kind == expected => _ = self.in_flight.remove(&ack.packet_id),
             _ => return false,
         }
         true
+    }
+
+    /// Whether the client has sent a PUBREC that waits for the store.
+    pub(super) fn awaits_release(&self, packet_id: u16) -> bool {
+        self.in_flight.get(&packet_id) == Some(&AckKind::Pubrel)
     }
 
     pub(super) fn push(&mut self, waiting: Waiting) {
