@@ -287,7 +287,7 @@ pub struct ServerState {
     pub(crate) lame_duck: AtomicBool,
     /// The servers behind its routes and gateways have all answered, and no Leat among them has had JetStream.
     pub(crate) is_cluster_without_streams: AtomicBool,
-    /// The hubs whose JetStream it would use have all answered, and have none for it.
+    /// The hubs whose JetStream it would use are all connected, and have none for it.
     pub(crate) are_hubs_foreign: AtomicBool,
     next_cid: AtomicU64,
     /// Connections of clients since start.

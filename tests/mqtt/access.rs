@@ -121,6 +121,19 @@ fn a_member_leaves_its_group_when_a_reload_or_its_next_login_denies_it_a_part() 
 }
 
 #[test]
+fn a_member_that_comes_back_under_a_lower_limit_is_closed_and_stays_in_its_groups() {
+    let (config, server) = start_with("", ACCOUNTS);
+    let mut member = Hello::persistent("m").of("all").connect(&server);
+    ["$share/g/a", "$share/g/b"].into_iter().for_each(|filter| member.subscribe(filter, 1));
+    member.disconnect();
+    config.reload(&server, &text_of("", &ACCOUNTS.replace("A { ", "A { limits: {max_subs: 1}, ")));
+    assert_eq!(Hello::persistent("m").of("all").connect(&server).farewell(), None);
+    config.reload(&server, &text_of("", ACCOUNTS));
+    Hello::clean("").of("all").connect(&server).publish(QOS1, "b", "x");
+    assert_eq!(Hello::persistent("m").of("all").connect(&server).receive(), "2 b x");
+}
+
+#[test]
 fn clean_sessions_go_on_when_a_reload_takes_jetstream_from_their_account() {
     // With one shard, the publish finds out for both.
     let config = Config::new(&text_of("", ACCOUNTS));

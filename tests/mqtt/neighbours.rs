@@ -1,9 +1,13 @@
 //! Devices on servers that are linked, with nats-server among them.
 
+use serde_json::json;
+
 use super::device::{Device, Hello, PUBACK, QOS1, RETAIN};
+use super::failover::{self, STREAM};
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{Site, cluster, passing};
-use crate::support::{free_port, side_by_side};
+use crate::support::cluster::Cluster;
+use crate::support::{TIMEOUT, free_port, side_by_side, wait_until};
 
 /// A server with a port for MQTT; `more` may give it JetStream.
 fn start(kind: Kind, name: &str, more: &str) -> (Site, u16) {
@@ -92,10 +96,15 @@ fn a_device_asks_a_client_of_nats_server_over_a_route_or_a_gateway() {
 
 /// Publishes, and sees that the server has had the turns for an acknowledgement without giving one.
 fn publish_unacknowledged(port: u16) -> Device {
-    let mut device = Hello::clean("").connect_to(port);
+    publish_unacknowledged_as(Hello::clean(""), port)
+}
+
+fn publish_unacknowledged_as(hello: Hello<'_>, port: u16) -> Device {
+    let named = Hello { id: "named", ..hello };
+    let mut device = hello.connect_to(port);
     device.send_publish(QOS1, "a", 1, b"", "x");
     // This CONNACK comes when the server has looked for the stream, and given up waiting for it or found it absent.
-    Hello::clean("named").connect_to(port);
+    named.connect_to(port);
     device.send(0xC0, b"");
     device.expect(0xD0);
     device
@@ -138,6 +147,40 @@ fn a_server_without_jetstream_acknowledges_when_jetstream_says_that_the_account_
 }
 
 #[test]
+fn a_server_without_jetstream_has_the_store_made_and_goes_on_when_a_reload_takes_that_away() {
+    let mut cluster = Cluster::start_with(&[1; 4], |number, settings| {
+        if number == 3 {
+            settings.top = settings.top.replace("jetstream: enabled,", "") + "\nmqtt { listen: \"127.0.0.1:-1\" }";
+            settings.jetstream = None;
+        }
+    });
+    let mut persistent = Hello::persistent("s").connect(&cluster[3]);
+    let info = cluster.caller(0).expect("STREAM.INFO.$MQTT", &json!({}));
+    assert_eq!(info["config"]["num_replicas"], 3);
+    for number in 0..3 {
+        cluster.settings(number).top = cluster.settings(number).top.replace("jetstream: enabled,", "");
+        cluster.reload(number);
+    }
+    Hello::clean("").connect(&cluster[3]).publish(QOS1, "a", "x");
+    assert_eq!(persistent.farewell(), None);
+}
+
+#[test]
+fn a_server_that_denies_an_account_jetstream_waits_for_the_store_that_the_others_keep() {
+    let mut cluster = failover::start_with("");
+    Hello::persistent("s").connect(&cluster[0]).subscribe("a", 1);
+    cluster.await_current(STREAM);
+    cluster.make_leader(STREAM, 2);
+    cluster.settings(0).top = cluster.settings(0).top.replace("jetstream: enabled,", "");
+    cluster.reload(0);
+    [1, 2].into_iter().for_each(|number| cluster.pause(number));
+    let mut device = publish_unacknowledged(cluster[0].mqtt_addr().port());
+    [1, 2].into_iter().for_each(|number| cluster.resume(number));
+    device.expect_ack(PUBACK, 1);
+    assert!(Hello::persistent("s").connect(&cluster[1]).receive().ends_with(" a x"));
+}
+
+#[test]
 fn a_cluster_without_jetstream_acknowledges_when_all_its_routes_have_said_so() {
     let route = free_port();
     let (_front, port) = start(Leat(1), "front", &cluster("", &[route]));
@@ -148,7 +191,7 @@ fn a_cluster_without_jetstream_acknowledges_when_all_its_routes_have_said_so() {
 
 const ACCOUNTS: &str = "accounts {
   A { jetstream: enabled, users: [{user: a, password: x}] }
-  LOCAL { users: [{user: local, password: x}] }
+  LOCAL { jetstream: enabled, users: [{user: local, password: x}] }
   SYS { users: [{user: sys, password: x}] }
 }
 system_account: SYS";
@@ -180,14 +223,29 @@ fn a_leafnode_without_jetstream_acknowledges_when_it_cannot_use_that_of_its_hub(
 }
 
 #[test]
+fn a_leafnode_waits_for_the_next_hub_when_one_without_a_store_for_it_has_gone() {
+    let port = free_port();
+    let (leaf, at_leaf) = start_borrower(port);
+    let accepting = hub_text(&format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}"));
+    let (mut hub, _) = start(Reference, "hub", &accepting);
+    Hello::clean("").of("a").connect_to(at_leaf).publish(QOS1, "a", "x");
+    hub.server.kill();
+    wait_until("the leafnode has noticed", TIMEOUT, || leaf.server.get_json("/leafz")["leafnodes"] == 0);
+    let mut device = publish_unacknowledged_as(Hello::clean("").of("a"), at_leaf);
+    hub.server.restart_same_port();
+    device.expect_ack(PUBACK, 1);
+}
+
+#[test]
 fn frames_may_be_larger_than_what_a_leafnode_takes() {
     let (port, route) = (free_port(), free_port());
     let accepting = format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}\n{}", cluster("", &[route]));
     let (hub, at_hub) = start(Leat(1), "hub", &hub_text(&accepting));
     let _mate = Site::start_at(Leat(1), route, &hub_text(&format!("server_name: mate\n{}", cluster("", &[hub.route]))));
     Hello::persistent("first").of("a").connect_to(at_hub);
-    let (_leaf, at_leaf) = start_borrower(port);
+    let (leaf, at_leaf) = start_borrower(port);
     let mut device = Hello::persistent("d").of("a").connect_to(at_leaf);
+    assert_eq!(Hello::persistent("d").of("local").attempt(&leaf.server).connack, [0, 3], "it has no remote");
     let payloads = [70_000, (1 << 20) - 200].map(|bytes| "x".repeat(bytes));
     ["r/0", "r/1"].into_iter().zip(&payloads).for_each(|(topic, it)| device.publish(QOS1 | RETAIN, topic, it));
     device.subscribe("r/+", 0);

@@ -36,14 +36,15 @@ pub struct MqttOptions {
 pub struct MqttSettings {
     max_ack_pending: Option<u16>,
     max_queued: Option<u32>,
-    replicas: Option<u8>,
+    /// Of a new store. JetStream names them where a server has none itself.
+    pub(crate) replicas: Option<u8>,
     /// Of persistent sessions of MQTT 3; they have none if absent.
     pub(crate) session_expiry: Option<Duration>,
     pub(crate) rejects_qos2: bool,
     pub(crate) downgrades_qos2: bool,
     pub(crate) keeper: Keeper,
     /// The accounts that have a remote. `None` with routes or gateways, behind which there may be more.
-    pub(crate) linked_accounts: Option<Vec<String>>,
+    linked_accounts: Option<Vec<String>>,
 }
 
 /// Whose JetStream may keep the sessions of a server's clients.
@@ -63,7 +64,10 @@ impl MqttSettings {
     /// Those of a server, with what follows from its other options.
     pub(crate) fn of(options: &Options) -> Self {
         let given = options.mqtt.as_ref().map(|mqtt| mqtt.settings.clone()).unwrap_or_default();
-        let routes = options.routing().map(|cluster| cluster.routes.len().clamp(1, 3) as u8);
+        let routes = options
+            .routing()
+            .filter(|_| options.jetstream.is_some())
+            .map(|cluster| cluster.routes.len().clamp(1, 3) as u8);
         let may_reach_hub = options.is_clustered() || options.extending_remotes().next().is_some();
         let keeper = match options.jetstream {
             Some(_) => Keeper::Itself,
@@ -86,8 +90,15 @@ impl MqttSettings {
         self.max_queued.unwrap_or(MAX_QUEUED)
     }
 
-    pub(crate) fn replicas(&self) -> u8 {
-        self.replicas.unwrap_or(1)
+    /// Whether the server has routes or gateways.
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.linked_accounts.is_none()
+    }
+
+    /// Whether an account has no way to any JetStream. Without a remote, it is not the hub's account of its name.
+    pub(crate) fn rules_out_store(&self, account: &str) -> bool {
+        let is_unlinked = || self.linked_accounts.as_ref().is_some_and(|names| names.iter().all(|it| it != account));
+        self.keeper == Keeper::Nobody || self.keeper == Keeper::Hub && is_unlinked()
     }
 }
 

@@ -31,6 +31,7 @@
 //! | `handovers.rs`, `pulls.rs`, `failovers.rs` | clients and their pull requests wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs`, `oversized.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs`, `held_deletions.rs` | who answers a request that no home here does |
+//! | `session_stores.rs` | whether an account may have a store of MQTT |
 //! | `bridge.rs`, `bridge_queues.rs`, `duplicates.rs` | requests that may not reach all servers in their own account |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
 //! | `requesters.rs`, `update_barriers.rs`, `expiring.rs` | what is matched with a request: the client for its audit, the barrier of an update |
@@ -70,6 +71,7 @@ mod requests;
 mod rescue;
 mod reservations;
 mod servers;
+mod session_stores;
 mod snapshot;
 mod succession;
 mod system;
@@ -113,6 +115,7 @@ pub(super) use self::replicas::is_question;
 use self::replicas::{Asked, Replicas, Topic, Trust};
 use self::requesters::Requesters;
 use self::requests::Delayed;
+pub(super) use self::session_stores::listen_for_lookups;
 pub(crate) use self::snapshot::ClusterSnapshot;
 use self::snapshot::Health;
 use self::succession::Succession;
@@ -136,6 +139,7 @@ use crate::shard::service::{Admission, Interest, Outbox, RequestPath, Roster, Sh
 use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
 use crate::storage::shared::{MetaReplica, Places, SharedLog};
+use crate::wire::mqtt;
 
 /// Of the cluster's subscriptions.
 pub(super) const TAG: u64 = TAGS + (1 << 59);
@@ -757,11 +761,13 @@ impl Cluster {
 
     /// Takes a message to one of the cluster's subscriptions. Its subject names no domain.
     pub(super) fn message(&mut self, context: &mut MetaContext<'_>, source: Source, passed: Passed<'_>) {
-        if context.server.accounts.system() == Some(passed.account) {
-            self.system_request(context, source, passed);
-        } else {
+        if context.server.accounts.system() != Some(passed.account) {
             let may_run = |id: &ServerId| self.founding.others().contains(id) || self.peers.is_online(*id);
             self.requests.mirrors.asked(context, &self.directory, source, passed, may_run);
+        } else if passed.subject.starts_with(mqtt::link::PREFIX.as_bytes()) {
+            self.answer_lookup(context, passed);
+        } else {
+            self.system_request(context, source, passed);
         }
     }
 

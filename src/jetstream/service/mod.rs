@@ -228,6 +228,9 @@ impl JetStream {
                     let pattern = [prefix, account_purge::PATTERN].concat();
                     env.out.subscribe(&Subscription { account, pattern, tag: ACCOUNT_PURGES, of_own_shard: true });
                 }
+                if self.cluster.is_some() {
+                    cluster::listen_for_lookups(&self.server, account, env.out);
+                }
                 continue;
             }
             env.out.watch(account, audit::SUBJECT);

@@ -171,8 +171,7 @@ impl MqttHandler<'_> {
         client.window.leave_ids_to_queue();
         client.held = Held::new(&answer.held_ids);
         self.shard.local.accept_mqtt_client(slot, answer.is_present);
-        // One that is refused now stays with the session, for a user who may have it, unless it is shared.
-        answer.filters.iter().for_each(|filter| _ = self.add_filter(slot, filter));
+        self.restore_filters(slot, &answer.filters);
     }
 
     pub(super) fn take_disconnect(

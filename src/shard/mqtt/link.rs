@@ -10,6 +10,7 @@ use ring::hmac;
 use smallvec::SmallVec;
 
 use super::Inbox;
+use super::lookup::Lookup;
 use super::subscribe::Suback;
 use crate::auth::AccountNo;
 use crate::auth::access_table::AccountFacts;
@@ -50,8 +51,7 @@ pub(super) enum Presence {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) id: u64,
-    /// In the inbox of its lookups. Clients get to see the other id.
-    pub(super) lookup_id: u64,
+    pub(super) lookup: Lookup,
     pub(super) subjects: Subjects,
     /// Its own subscriptions, each with the account that it is in.
     pub(super) subs: Vec<(Inbox, AccountNo, SubSlot)>,
@@ -102,8 +102,6 @@ pub(super) struct LinkClock {
     pub(super) sent_at: u64,
     /// The last time that it had a client or an entry.
     pub(super) used_at: u64,
-    /// JetStream's API is not asked again before.
-    pub(super) next_lookup: u64,
     /// Its entry among the timers.
     pub(super) due: Option<u64>,
 }
@@ -168,10 +166,10 @@ impl Entry {
 }
 
 impl Link {
-    pub(super) fn new([id, lookup_id]: [u64; 2], account: &AccountFacts) -> Self {
+    pub(super) fn new([id, api_id]: [u64; 2], account: &AccountFacts) -> Self {
         Self {
             id,
-            lookup_id,
+            lookup: Lookup::new(api_id),
             subjects: Subjects::of(&account.name),
             subs: Vec::new(),
             reply_key: None,

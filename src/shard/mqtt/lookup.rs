@@ -1,11 +1,18 @@
 //! Whether an account has a store. The first link that finds none creates it, as a client of JetStream's API.
 //!
-//! Without a store, publishes are acknowledged unstored. So it is absent only if the configuration rules it out, JetStream says so,
-//! or the other servers have said that they have no JetStream for this one. Silence and missing interest prove nothing: they may be
-//! an election, or a route that is not up yet. Only the configuration outweighs that a store has been heard.
+//! Without a store, publishes are acknowledged unstored. Silence and missing interest prove nothing: they may be an election, or a
+//! route that is not up yet. A store is absent for these reasons only:
+//!
+//! | Reason | Holds | Outweighs that a store was heard |
+//! |---|---|---|
+//! | the configuration gives the account no way to any JetStream | until a reload | yes |
+//! | the servers that it leads to have said that they have none for this one | while they are connected | no |
+//! | JetStream's [`Verdict`] | [`ABSENCE_NS`] | yes |
+//! | JetStream has refused to create it | [`ABSENCE_NS`] | no |
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use prost::Message;
 use serde_json::Value;
 
 use super::link::Presence;
@@ -15,52 +22,104 @@ use crate::auth::AccountNo;
 use crate::config::listeners::mqtt::Keeper;
 use crate::shard::io::Io;
 use crate::wire::errors::CloseReason;
-use crate::wire::mqtt::link::{STREAM, STREAM_MARK};
+use crate::wire::mqtt::link::{STREAM, STREAM_MARK, Verdict, lookup_subject};
 use crate::wire::mqtt::{Reason, stream};
 
 const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
-/// How long a store is taken to be absent, unless it is heard of.
+/// How long an answer of JetStream holds, unless the store is heard of.
 const ABSENCE_NS: u64 = 2_000_000_000;
 /// Errors of the API.
 const NOT_FOUND: u64 = 10059;
-const NOT_ENABLED: u64 = 10039;
 const NAME_IN_USE: u64 = 10058;
 const UNAVAILABLE: u64 = 503;
 
+/// What a link keeps for its questions to JetStream.
+#[derive(Debug)]
+pub(super) struct Lookup {
+    /// In the inbox of its requests to the API. Clients get to see that, and so it is not the id of the link.
+    id: u64,
+    /// JetStream is not asked again before.
+    next_at: u64,
+    /// Of a store that it creates, unless the configuration has a number.
+    replicas: u32,
+}
+
+impl Lookup {
+    pub(super) fn new(id: u64) -> Self {
+        Self { id, next_at: 0, replicas: 1 }
+    }
+}
+
 impl MqttHandler<'_> {
-    /// A frame has not been answered.
-    pub(super) fn look_for_store<I: Io>(&mut self, io: &mut I, account: AccountNo) {
-        let (link, now) = (self.shard.local.mqtt.link(account), self.shard.local.now);
-        if now < link.clock.next_lookup {
-            return;
+    /// Applies what is known without asking. It comes before a link acts, so that the speed of an answer decides nothing.
+    pub(super) fn review_presence(&mut self, account: AccountNo) {
+        let (config, now) = (&self.shard.config, self.shard.local.now);
+        if config.access.system_account().is_none() || config.mqtt.rules_out_store(&config.access.account(account).name)
+        {
+            return self.give_up_store(account, now);
         }
-        link.clock.next_lookup = now + LOOKUP_INTERVAL_NS;
-        let (keeper, facts) = (self.shard.config.mqtt.keeper, self.shard.config.access.account(account));
-        // A JWT is the same everywhere, but the file of a server without JetStream need not say which accounts have it.
-        let is_told = keeper == Keeper::Itself || self.shard.config.access.token(&facts.name).is_some();
-        let is_ruled_out = is_told && facts.storage.is_none();
-        // The default account has JetStream without anybody having asked for that.
-        let is_expected = facts.storage.is_some() && account != AccountNo::DEFAULT;
-        let linked = self.shard.config.mqtt.linked_accounts.as_ref();
-        let has_no_hub = keeper == Keeper::Hub
-            && (self.shard.local.shared.are_hubs_foreign.load(Relaxed)
-                || linked.is_some_and(|names| names.iter().all(|name| **name != *facts.name)));
-        let is_up_to_cluster = keeper == Keeper::Cluster || has_no_hub;
-        if keeper == Keeper::Nobody || is_ruled_out {
-            self.give_up_store(account);
-        } else if has_no_hub && linked.is_some() {
-            self.note_absence(account, false);
-        } else if !is_up_to_cluster || self.shard.router.accounts[account].services.has_jetstream() {
-            self.ask_api(io, account, "INFO", b"");
-        } else if !is_expected && self.shard.local.shared.is_cluster_without_streams.load(Relaxed) {
-            self.note_absence(account, false);
+        if self.leads_to_no_jetstream(account) {
+            return self.note_absence(account, now, false);
+        }
+        let link = self.shard.local.mqtt.link(account);
+        if matches!(link.presence, Presence::Absent { until, .. } if until <= now) {
+            link.presence = Presence::Unknown;
         }
     }
 
-    /// The configuration rules a store out. A reload may have done so while there was one, with sessions.
-    fn give_up_store(&mut self, account: AccountNo) {
+    /// Whether all hubs, routes and gateways have said that they have no JetStream of Leat for this server.
+    fn leads_to_no_jetstream(&self, account: AccountNo) -> bool {
+        let (settings, shared) = (&self.shard.config.mqtt, &self.shard.local.shared);
+        let has_no_hub = match settings.keeper {
+            Keeper::Nobody | Keeper::Itself => return false,
+            Keeper::Hub => shared.are_hubs_foreign.load(Relaxed),
+            Keeper::Cluster => true,
+        };
+        // The default account has JetStream without anybody having asked for that, and a nats-server may be meant.
+        let is_expected = || {
+            self.shard.config.access.account(account).storage.is_some()
+                && account != AccountNo::DEFAULT
+                && !self.shard.router.accounts[account].services.has_jetstream()
+        };
+        has_no_hub && (!settings.is_clustered() || shared.is_cluster_without_streams.load(Relaxed) && !is_expected())
+    }
+
+    /// A frame has not been answered.
+    pub(super) fn look_for_store<I: Io>(&mut self, io: &mut I, account: AccountNo) {
+        let (link, now) = (self.shard.local.mqtt.link(account), self.shard.local.now);
+        if now < link.lookup.next_at {
+            return;
+        }
+        link.lookup.next_at = now + LOOKUP_INTERVAL_NS;
+        let (config, reply) = (&self.shard.config, link.subjects.verdicts(link.id));
+        let (facts, has_jetstream) = (config.access.account(account), config.mqtt.keeper == Keeper::Itself);
+        if has_jetstream && facts.storage.is_some() {
+            return self.ask_api(io, account, "INFO", b"");
+        }
+        let (subject, name) = (lookup_subject(has_jetstream.then_some(&config.info.server_id)), facts.name.clone());
+        let parts = Parts { subject: &subject, reply: &reply, headers: b"", payload: name.as_bytes() };
+        self.send_for_link(io, self.carrier_of(account), parts);
+    }
+
+    pub(super) fn take_verdict<I: Io>(&mut self, io: &mut I, account: AccountNo, bytes: &[u8]) {
+        let (link, access) = (self.shard.local.mqtt.link(account), &self.shard.config.access);
+        let Some(verdict) = Verdict::decode(bytes).ok().filter(|_| link.clock.waits_since.is_some()) else { return };
+        let facts = access.account(account);
+        // A JWT is the same everywhere, but the server that answers may be yet to load it.
+        let is_granted = facts.storage.is_some() && access.token(&facts.name).is_some();
+        if verdict.has_jetstream {
+            link.lookup.replicas = verdict.replicas;
+            self.ask_api(io, account, "INFO", b"");
+        } else if !is_granted {
+            self.give_up_store(account, self.shard.local.now + ABSENCE_NS);
+        }
+    }
+
+    /// A reload may have taken a store away, with its sessions.
+    fn give_up_store(&mut self, account: AccountNo, until: u64) {
         let link = self.shard.local.mqtt.link(account);
-        if std::mem::replace(&mut link.presence, Presence::Unknown) == Presence::Present {
+        if link.presence == Presence::Present {
+            link.presence = Presence::Unknown;
             for slot in Vec::from_iter(link.by_cid.values().copied()) {
                 if self.shard.local.mqtt.client(slot).session.is_some() {
                     self.shard.close(slot, CloseReason::Mqtt(Reason::ServerUnavailable));
@@ -69,17 +128,13 @@ impl MqttHandler<'_> {
             // Fetches that were under way ask again, and so find their end.
             self.shard.local.begin_round(account);
         }
-        self.note_absence(account, false);
-    }
-
-    fn has_own_jetstream(&self, account: AccountNo) -> bool {
-        self.shard.config.mqtt.keeper == Keeper::Itself && self.shard.config.access.account(account).storage.is_some()
+        self.note_absence(account, until, false);
     }
 
     fn ask_api<I: Io>(&mut self, io: &mut I, account: AccountNo, call: &str, payload: &[u8]) {
         let link = self.shard.local.mqtt.link(account);
-        let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), format!("_INBOX.{:x}", link.lookup_id));
-        self.listen_for_link(account, account, Inbox::Lookup, || inbox.clone().into_bytes());
+        let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), format!("_INBOX.{:x}", link.lookup.id));
+        self.listen_for_link(account, account, Inbox::Api, || inbox.clone().into_bytes());
         self.send_for_link(
             io,
             account,
@@ -87,19 +142,17 @@ impl MqttHandler<'_> {
         );
     }
 
-    /// Takes an answer of the API.
-    pub(super) fn take_lookup<I: Io>(&mut self, io: &mut I, account: AccountNo, answer: &[u8]) {
+    pub(super) fn take_api_answer<I: Io>(&mut self, io: &mut I, account: AccountNo, answer: &[u8]) {
         let Ok(answer) = serde_json::from_slice::<Value>(answer) else { return };
-        let may_create = self.has_own_jetstream(account);
         let (error, link) = (&answer["error"], self.shard.local.mqtt.link(account));
         let is_of_creation = answer["type"].as_str().is_some_and(|name| name.ends_with("create_response"));
         let fault = match error["err_code"].as_u64() {
             _ if link.clock.waits_since.is_none() => return,
             None if answer["config"]["metadata"][STREAM_MARK.0] == STREAM_MARK.1 => return,
             None => "a stream of that name is there for another purpose",
-            Some(NOT_FOUND | NOT_ENABLED) if !may_create => return self.note_absence(account, false),
             Some(NOT_FOUND) if !is_of_creation => {
-                let config = stream::config(self.shard.config.mqtt.replicas().into());
+                let config =
+                    stream::config(self.shard.config.mqtt.replicas.map_or(link.lookup.replicas.into(), i64::from));
                 return self.ask_api(io, account, "CREATE", config.to_string().as_bytes());
             }
             Some(number) if !is_of_creation || number == NAME_IN_USE || error["code"] == UNAVAILABLE => return,
@@ -111,16 +164,16 @@ impl MqttHandler<'_> {
              the stream {STREAM} cannot be created: {}",
             fault.escape_debug()
         );
-        self.note_absence(account, true);
+        self.note_absence(account, self.shard.local.now + ABSENCE_NS, true);
     }
 
-    fn note_absence(&mut self, account: AccountNo, is_fault: bool) {
-        let (link, until) = (self.shard.local.mqtt.link(account), self.shard.local.now + ABSENCE_NS);
-        if link.presence == Presence::Present {
-            return;
+    fn note_absence(&mut self, account: AccountNo, until: u64, is_fault: bool) {
+        let link = self.shard.local.mqtt.link(account);
+        match link.presence {
+            Presence::Present => return,
+            Presence::Unknown => link.begin_round(Vec::new()),
+            Presence::Absent { .. } => {}
         }
         (link.presence, link.clock.waits_since) = (Presence::Absent { until, is_fault }, None);
-        link.begin_round(Vec::new());
-        self.shard.local.mqtt.active.insert(account);
     }
 }

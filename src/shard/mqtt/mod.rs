@@ -77,8 +77,9 @@ pub(crate) struct MqttHandler<'a> {
 enum Inbox {
     Frames,
     Notices,
+    Verdicts,
     /// Answers of JetStream's API.
-    Lookup,
+    Api,
     /// Answers to requests of its clients.
     Replies,
 }

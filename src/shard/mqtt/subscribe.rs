@@ -10,7 +10,7 @@ use crate::shard::Local;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::wire::errors::Violation;
 use crate::wire::mqtt::Reason;
-use crate::wire::mqtt::control::{self, RetainHandling};
+use crate::wire::mqtt::control::{self, Fault, RetainHandling};
 use crate::wire::mqtt::link::{Action, Filter, FilterChange};
 use crate::wire::mqtt::topic::{Patterns, hides_dollar};
 
@@ -78,11 +78,26 @@ impl MqttHandler<'_> {
         }
     }
 
+    /// Subscribes to the filters that a session has kept. One that is refused now stays with it, for a user who may have it.
+    pub(super) fn restore_filters(&mut self, slot: ConnSlot, filters: &[Filter]) {
+        for filter in filters {
+            let Err(reason) = self.add_filter(slot, filter) else { continue };
+            // The session would get its share of a group without the subscription that lets it have those messages.
+            if reason != Reason::NotAuthorized && Patterns::of(&filter.text).is_some_and(|it| it.queue.is_some()) {
+                let text = format!("the session's filter '{}' exceeds the limits of this connection", filter.text);
+                return self.fail_client(slot, &Fault(Reason::QuotaExceeded, text));
+            }
+        }
+    }
+
     /// Subscribes, or changes the options of a subscription. Returns whether it is new.
-    pub(super) fn add_filter(&mut self, slot: ConnSlot, filter: &Filter) -> Result<bool, Reason> {
+    fn add_filter(&mut self, slot: ConnSlot, filter: &Filter) -> Result<bool, Reason> {
         let patterns = Patterns::of(&filter.text).ok_or(Reason::TopicFilterInvalid)?;
         let added = self.add_patterns(slot, filter, &patterns);
-        if added.is_err() && patterns.queue.is_some() && self.shard.local.mqtt.client(slot).session.is_some() {
+        if added == Err(Reason::NotAuthorized)
+            && patterns.queue.is_some()
+            && self.shard.local.mqtt.client(slot).session.is_some()
+        {
             self.shard.local.enqueue(slot, leaving(vec![filter.text.clone()]));
         }
         added

@@ -51,7 +51,8 @@ impl MqttHandler<'_> {
             match inbox {
                 Inbox::Frames => self.take_piece(io, account, bytes),
                 Inbox::Notices => self.take_notice(io, account, &bytes),
-                Inbox::Lookup => self.take_lookup(io, account, &bytes),
+                Inbox::Verdicts => self.take_verdict(io, account, &bytes),
+                Inbox::Api => self.take_api_answer(io, account, &bytes),
                 Inbox::Replies => unreachable!("they are delivered at once"),
             }
         }
@@ -67,6 +68,7 @@ impl MqttHandler<'_> {
 
     fn tend_link<I: Io>(&mut self, io: &mut I, account: AccountNo) {
         let now = self.shard.local.now;
+        self.review_presence(account);
         self.announce_arrivals(io, account);
         let link = self.shard.local.mqtt.link(account);
         let is_due = link.clock.due.is_some_and(|due| due <= now);
@@ -80,11 +82,7 @@ impl MqttHandler<'_> {
             }
         }
         self.finish_local_entries(io, account);
-        let link = self.shard.local.mqtt.link(account);
-        if matches!(link.presence, Presence::Absent { until, .. } if until <= now) {
-            link.presence = Presence::Unknown;
-        }
-        if let Presence::Absent { .. } = link.presence {
+        if let Presence::Absent { .. } = self.shard.local.mqtt.link(account).presence {
             while let Some(entry) = self.shard.local.mqtt.link(account).pop_any() {
                 self.finish_entry(io, account, entry, None);
             }
@@ -208,27 +206,29 @@ impl MqttHandler<'_> {
     /// Makes sure that an account has a link.
     pub(super) fn open_link(&mut self, account: AccountNo) {
         if !self.shard.local.mqtt.links.contains_key(&account) {
-            let mut link = Link::new(
+            let link = Link::new(
                 [self.shard.router.rng.u64(..), self.shard.router.rng.u64(..)],
                 self.shard.config.access.account(account),
             );
-            if self.shard.config.access.system_account().is_none() {
-                link.presence = Presence::Absent { until: u64::MAX, is_fault: false };
-            }
             self.shard.local.mqtt.links.insert(account, link);
             self.begin_listening_for_link(account);
+            self.review_presence(account);
         }
     }
 
     /// The account in which the frames of another one travel, unseen by its clients. Without it there are only notices.
-    fn carrier_of(&self, account: AccountNo) -> AccountNo {
+    pub(super) fn carrier_of(&self, account: AccountNo) -> AccountNo {
         self.shard.config.access.system_account().unwrap_or(account)
     }
 
     fn begin_listening_for_link(&mut self, account: AccountNo) {
         let link = self.shard.local.mqtt.link(account);
-        for (subject, inbox) in [(link.subjects.link(link.id), Inbox::Frames), (link.subjects.links(), Inbox::Notices)]
-        {
+        let all = [
+            (link.subjects.link(link.id), Inbox::Frames),
+            (link.subjects.links(), Inbox::Notices),
+            (link.subjects.verdicts(link.id), Inbox::Verdicts),
+        ];
+        for (subject, inbox) in all {
             self.listen_for_link(account, self.carrier_of(account), inbox, || subject);
         }
     }

@@ -100,7 +100,7 @@ pub(super) struct Extension {
     hubs: RefCell<Vec<(Remote, bool)>>,
     /// The JetStream of the hub, where this server uses that and has none itself.
     borrowed: RefCell<Option<JetStreamId>>,
-    /// The remotes whose hubs had none to borrow, as of the last contact.
+    /// The remotes that are connected to a hub which has none to borrow.
     foreign: RefCell<Vec<Remote>>,
     hub_answered: Notify,
     /// The remotes that make up [`Roster::paths`](crate::shard::service::Roster::paths).
@@ -167,7 +167,6 @@ impl Extension {
         let settings = self.node.settings();
         let (options, access) = (&settings.options, &settings.access);
         let borrowed = terms.jetstream.clone().filter(|hub| Some(&*hub.domain) == options.borrowed_domain());
-        self.set_foreign(remote, borrowed.is_none() && !terms.is_undecided);
         let own = JetStreamId::of(&self.node);
         let account = access.account_named(remote.account.as_bytes());
         let has_bridge = own.is_some() && account.is_some_and(|account| access.account(account).storage.is_some());
@@ -206,8 +205,11 @@ impl Extension {
         Crossing { tunnels, ..crossing }
     }
 
-    fn set_foreign(&self, remote: &Remote, is_foreign: bool) {
+    /// Takes the terms of the hub that a remote is connected to, if any. The next one at its address may be of another kind.
+    pub(super) fn set_connected_hub(&self, remote: &Remote, terms: Option<&Terms>) {
         let options = &self.node.settings().options;
+        let lends = |terms: &Terms| terms.crossing.tunnels && Some(terms.domain()) == options.borrowed_domain();
+        let is_foreign = terms.is_some_and(|terms| !terms.is_undecided && !lends(terms));
         let is_other = |known: &Remote| !known.connects_as(remote);
         let is_configured = |known: &Remote| options.extending_remotes().any(|it| it.connects_as(known));
         self.foreign.borrow_mut().retain(|known| is_other(known) && is_configured(known));

@@ -103,6 +103,7 @@ impl Keeper {
 
     async fn close(&self, connected: Option<Joined>, reason: CloseReason) {
         self.leafnodes.extension.set_path(&self.remote, None);
+        self.leafnodes.extension.set_connected_hub(&self.remote, None);
         if let Some(joined) = connected {
             joined.close(reason).await;
         }
@@ -236,6 +237,7 @@ impl Keeper {
                 reloads.mark_changed();
             }
             self.leafnodes.extension.set_path(&self.remote, joined.peer.path_to_hub());
+            self.leafnodes.extension.set_connected_hub(&self.remote, Some(&self.terms));
             let event = tokio::select! {
                 event = joined.events.recv() => event,
                 Ok(()) = changes.changed() => continue,

@@ -53,6 +53,27 @@ impl Subjects {
     pub(crate) fn links(&self) -> Vec<u8> {
         format!("{}.links", self.0).into_bytes()
     }
+
+    /// For a [`Verdict`].
+    pub(crate) fn verdicts(&self, link: u64) -> Vec<u8> {
+        format!("{}.verdict.{link:x}", self.0).into_bytes()
+    }
+}
+
+/// Where a link sends the name of its account for a [`Verdict`]: to the JetStream of the server with this id, or to any.
+pub(crate) fn lookup_subject(server: Option<&str>) -> Vec<u8> {
+    format!("{PREFIX}lookup.{}", server.unwrap_or("any")).into_bytes()
+}
+
+/// What JetStream says of an account whose store does not answer.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Verdict {
+    /// Otherwise no server keeps sessions for it.
+    #[prost(bool, tag = 1)]
+    pub(crate) has_jetstream: bool,
+    /// For a new store.
+    #[prost(uint32, tag = 2)]
+    pub(crate) replicas: u32,
 }
 
 /// Names a store or a shared subscription in [headers](super::properties::mark_queued).
