@@ -1,10 +1,9 @@
 //! Which dead letters of a consumer are sent next, and how long it pauses after failures.
 //!
-//! Letters that have failed are tried again in turn, with a pause after each round that fails. New ones do not wait for that,
-//! unless the target cannot be reached at all. Those that are too large for it say nothing about the others, so each
-//! pass has only one of them.
+//! Refused letters are tried again in passes, the smallest first. A pass ends when the target has no room, since it would have none
+//! for the larger ones either. New letters are sent during the pauses, unless the target cannot be reached at all.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 
 use roaring::RoaringTreemap;
 
@@ -12,16 +11,16 @@ use crate::base::clock::Tick;
 
 const PAUSE_NS_MIN: i64 = 50_000_000;
 const PAUSE_NS_MAX: i64 = 2_000_000_000;
+/// A round that fails is followed by a pause of at least so many times its length.
+const PAUSE_FACTOR: i64 = 8;
 
-/// It may have numbers that are of no letter any more.
+/// It may have numbers that are of no letter any more, and lacks those that are under way.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     untried: RoaringTreemap,
-    /// Sent, and not stored.
-    tried: RoaringTreemap,
-    oversized: VecDeque<u64>,
-    /// The next retry begins here.
-    from: u64,
+    refused: BTreeSet<Attempt>,
+    /// The pass goes on here.
+    from: Attempt,
     pause_ns: i64,
     paused_until: Option<Tick>,
     is_unreachable: bool,
@@ -29,80 +28,88 @@ pub(super) struct Attempts {
     is_retry: bool,
 }
 
+/// A letter, in the order of a pass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Attempt {
+    /// Zero until it has been read.
+    pub(super) bytes: usize,
+    pub(super) seq: u64,
+}
+
 /// How a round has ended, from good to bad.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
     #[default]
     Done,
-    /// Some letters have failed.
-    Refused,
+    /// Some letters have failed for reasons that say nothing about the others.
+    Skipped,
+    NoRoom,
     Unreachable,
 }
 
 impl Attempts {
+    /// Takes a new letter, or one that has got no answer.
     pub(super) fn add(&mut self, seq: u64) {
-        self.tried.remove(seq);
         self.untried.insert(seq);
     }
 
     /// Takes over `all` letters if their `count` shows that some were not added, or that most have gone.
     pub(super) fn reconcile(&mut self, count: u64, all: impl FnOnce() -> RoaringTreemap) {
-        if !(count..=2 * count).contains(&(self.untried.len() + self.tried.len() + self.oversized.len() as u64)) {
-            let mut all = all();
-            self.oversized.retain(|seq| all.remove(*seq));
-            self.tried &= &all;
-            self.untried = all - &self.tried;
+        if !(count..=2 * count).contains(&(self.untried.len() + self.refused.len() as u64)) {
+            self.untried = all();
+            self.refused.retain(|it| self.untried.remove(it.seq));
         }
     }
 
     /// Begins a round of at most `count` letters.
-    pub(super) fn choose(&mut self, now: Tick, count: usize) -> Vec<u64> {
+    pub(super) fn choose(&mut self, now: Tick, count: usize) -> Vec<Attempt> {
         self.paused_until.take_if(|until| *until <= now);
-        self.is_retry = self.paused_until.is_none() && self.has_failed_letters();
+        self.is_retry = self.paused_until.is_none() && !self.refused.is_empty();
         if !self.is_retry {
-            let is_paused = self.is_unreachable && self.paused_until.is_some();
-            return self.untried.iter().take(if is_paused { 0 } else { count }).collect();
+            let count = if self.is_unreachable && self.paused_until.is_some() { 0 } else { count };
+            return self.untried.iter().take(count).map(|seq| Attempt { bytes: 0, seq }).collect();
         }
-        if self.tried.max() < Some(self.from) {
-            self.from = 0;
-            self.tried.extend(self.oversized.pop_front());
+        if self.is_pass_over() {
+            self.from = Attempt::default();
         }
-        let passed = self.from.checked_sub(1).map_or(0, |last| self.tried.rank(last));
-        (passed..).map_while(|rank| self.tried.select(rank)).take(count).collect()
+        self.refused.range(self.from..).take(count).copied().collect()
     }
 
-    pub(super) fn sent(&mut self, seq: u64) {
-        self.untried.remove(seq);
-        self.tried.insert(seq);
-        if self.is_retry {
-            self.from = seq + 1;
+    /// A letter that was chosen is under way, or is none any more.
+    pub(super) fn take(&mut self, chosen: Attempt) {
+        self.untried.remove(chosen.seq);
+        if self.refused.remove(&chosen) {
+            self.from = Attempt { seq: chosen.seq + 1, ..chosen };
         }
     }
 
-    pub(super) fn stored(&mut self, seq: u64) {
+    pub(super) fn stored(&mut self) {
         if self.is_retry {
             self.pause_ns = 0;
         }
-        self.forget(seq);
     }
 
-    pub(super) fn too_large(&mut self, seq: u64) {
-        self.oversized.extend(self.tried.remove(seq).then_some(seq));
+    pub(super) fn refuse(&mut self, attempt: Attempt) {
+        self.refused.insert(attempt);
     }
 
-    pub(super) fn forget(&mut self, seq: u64) {
-        self.untried.remove(seq);
-        self.tried.remove(seq);
-    }
-
-    /// A pause that follows is no shorter than `least_ns`.
-    pub(super) fn end_round(&mut self, now: Tick, outcome: Outcome, least_ns: i64) {
+    pub(super) fn end_round(&mut self, now: Tick, outcome: Outcome, round_ns: i64) {
         self.is_unreachable = outcome == Outcome::Unreachable;
-        if outcome == Outcome::Done && !self.has_failed_letters() {
+        if !self.is_failing() {
             *self = Self { untried: std::mem::take(&mut self.untried), ..Self::default() };
-        } else if outcome != Outcome::Done {
+            return;
+        }
+        let ends_pass = self.is_retry && (outcome >= Outcome::NoRoom || self.is_pass_over());
+        let least_ns = if outcome == Outcome::Done { 0 } else { PAUSE_FACTOR * round_ns };
+        if ends_pass {
+            self.from = Attempt::default();
+        }
+        if ends_pass || !self.is_retry && outcome != Outcome::Done {
             self.pause_ns = (2 * self.pause_ns).clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
             self.paused_until.get_or_insert(now + self.pause_ns.max(least_ns));
+        } else if outcome == Outcome::Skipped {
+            // Also the shortest pause gives new letters their turn.
+            self.paused_until = Some(now + least_ns.max(PAUSE_NS_MIN));
         }
     }
 
@@ -112,11 +119,11 @@ impl Attempts {
 
     /// Whether the last failure is not over.
     pub(super) fn is_failing(&self) -> bool {
-        self.is_unreachable || self.has_failed_letters()
+        self.is_unreachable || !self.refused.is_empty()
     }
 
-    fn has_failed_letters(&self) -> bool {
-        !self.tried.is_empty() || !self.oversized.is_empty()
+    fn is_pass_over(&self) -> bool {
+        self.refused.last().is_none_or(|last| *last < self.from)
     }
 }
 
@@ -124,45 +131,53 @@ impl Attempts {
 mod tests {
     use super::*;
 
-    /// Makes rounds of two letters until a pause. The target has `room` for so many of those above `large_upto`. Returns how many
-    /// were sent.
-    fn run(attempts: &mut Attempts, pauses: i64, mut room: usize, large_upto: u64) -> usize {
+    /// Makes rounds of two letters until a pause, and returns how many were sent. Later letters are smaller.
+    fn run(attempts: &mut Attempts, pauses: i64, target: impl Fn(Attempt) -> Outcome) -> usize {
         let now = Tick::new(pauses * PAUSE_NS_MAX);
         let rounds = std::iter::from_fn(|| {
             let round = Some(attempts.choose(now, 2)).filter(|round| !round.is_empty())?;
-            let mut outcome = Outcome::Done;
-            for &seq in &round {
-                attempts.sent(seq);
-                if seq > large_upto && room > 0 {
-                    room -= 1;
-                    attempts.stored(seq);
-                    continue;
+            let mut worst = Outcome::Done;
+            for &chosen in &round {
+                attempts.take(chosen);
+                let sent = Attempt { bytes: 1000 - chosen.seq as usize, ..chosen };
+                match target(sent) {
+                    Outcome::Done => attempts.stored(),
+                    Outcome::Unreachable => attempts.add(sent.seq),
+                    Outcome::Skipped | Outcome::NoRoom => attempts.refuse(sent),
                 }
-                outcome = Outcome::Refused;
-                if seq <= large_upto {
-                    attempts.too_large(seq);
-                }
+                worst = worst.max(target(sent));
             }
-            attempts.end_round(now, outcome, 0);
+            attempts.end_round(now, worst, 0);
             Some(round.len())
         });
         rounds.take(1000).sum()
     }
 
+    fn taking(bytes_max: usize) -> impl Fn(Attempt) -> Outcome {
+        move |it| if it.bytes <= bytes_max { Outcome::Done } else { Outcome::NoRoom }
+    }
+
     #[test]
-    fn failed_letters_cost_one_round_for_each_pause_and_hold_up_no_others() {
+    fn letters_without_room_cost_one_round_for_each_pause_and_hold_up_none_that_fits() {
         let attempts = &mut Attempts::default();
         attempts.reconcile(100, || (1..=100).collect());
-        assert_eq!([0, 0, 1].map(|pauses| run(attempts, pauses, 0, 40)), [100, 0, 2]);
+        assert_eq!([0, 0, 1].map(|pauses| run(attempts, pauses, taking(0))), [100, 0, 2]);
         attempts.add(101);
-        assert_eq!(run(attempts, 1, 1, 40), 1, "a new one does not wait");
-        assert_eq!(run(attempts, 2, 1, 40), 2, "room for one does not bring all");
-        (3..5).for_each(|pauses| _ = run(attempts, pauses, 100, 40));
-        assert!(attempts.tried.is_empty() && attempts.oversized.len() == 40);
+        assert_eq!(run(attempts, 1, taking(899)), 1, "a new one does not wait");
+        assert_eq!((run(attempts, 2, taking(909)), attempts.refused.len()), (12, 90));
 
-        attempts.end_round(Tick::new(4 * PAUSE_NS_MAX), Outcome::Unreachable, 0);
         attempts.add(102);
-        assert_eq!([4, 5].map(|pauses| run(attempts, pauses, 100, 0)), [0, 41]);
+        assert_eq!([3, 3].map(|pauses| run(attempts, pauses, |_| Outcome::Unreachable)), [2, 0]);
+        assert_eq!(run(attempts, 4, taking(1000)), 91);
         assert!(!attempts.is_failing() && attempts.paused_until().is_none());
+    }
+
+    #[test]
+    fn a_pass_goes_on_behind_letters_that_fail_for_reasons_of_their_own() {
+        let attempts = &mut Attempts::default();
+        attempts.reconcile(6, || (1..=6).collect());
+        assert_eq!(run(attempts, 0, |_| Outcome::Skipped), 6);
+        let target = |it: Attempt| if it.seq == 1 { Outcome::Done } else { Outcome::Skipped };
+        assert_eq!(([1, 2, 3].map(|pauses| run(attempts, pauses, target)), attempts.refused.len()), ([2; 3], 5));
     }
 }

@@ -4,26 +4,27 @@
 //! committed, reads and sends them, and waits for the answers. Nothing of a mover is recorded: a new leader sends again what is
 //! left, and the target knows a copy by its id.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use foldhash::fast::RandomState;
 use indexmap::IndexSet;
 use serde::Deserialize;
 
-use super::attempts::{Attempts, Outcome};
+use super::attempts::{Attempt, Attempts, Outcome};
 use super::term_details::TermDetails;
 use super::{ConsumerEntry, Consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
 use crate::config::queues::Cause;
-use crate::jetstream::api::errors;
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::home::publish::refusal_of;
 use crate::jetstream::home::table::Streams;
 use crate::jetstream::home::{Context, Timer, Timers};
 use crate::shard::service::{Interest, Letter, ServiceMessage, Subscription};
 use crate::storage::consumer::{Consumer, DeadLetter};
 use crate::storage::log::{Message, Pending};
 use crate::storage::store::{ConsumerKey, Got, ReadError, Store};
+use crate::storage::stream::RefusalReason;
 use crate::wire::dead_letters as wire;
 use crate::wire::headers::HEADERS_MAX;
 
@@ -65,10 +66,10 @@ struct Mover {
     subscription: Subscription,
     token: u64,
     attempts: Attempts,
-    /// Of this round: what is yet to be sent, the commit that this waits for, and what is not answered.
-    unsent: VecDeque<u64>,
+    /// Of this round: what is yet to be sent, the commit that this waits for, and what is not answered, with its bytes.
+    unsent: VecDeque<Attempt>,
     pending: Pending,
-    unanswered: BTreeSet<u64>,
+    unanswered: BTreeMap<u64, usize>,
     round_bytes: usize,
     window_bytes: usize,
     sent_at: Tick,
@@ -109,7 +110,6 @@ struct Answer {
 
 #[derive(Deserialize)]
 struct AnswerError {
-    err_code: u16,
     description: String,
 }
 
@@ -230,17 +230,20 @@ impl Consumers {
         // A leader that is handing over records nothing more.
         let is_served = streams.get(key.stream).is_some_and(|stream| !stream.intake.has_yielded);
         let Some(mut work) = self.work(context, streams, timers, key).filter(|_| is_served) else { return };
-        match serde_json::from_slice::<Answer>(mail.payload).ok().filter(|answer| answer.stream == work.target) {
-            None => return,
-            Some(Answer { error: Some(error), .. }) => {
-                if error.err_code == errors::MESSAGE_TOO_LARGE.err_code {
-                    work.mover.attempts.too_large(seq);
-                }
-                work.fail(Outcome::Refused, &format!("refuses message {seq}: {}", error.description))
+        let answer = serde_json::from_slice::<Answer>(mail.payload).ok().filter(|answer| answer.stream == work.target);
+        let Some(Answer { error, .. }) = answer else { return };
+        let awaited = work.mover.unanswered.remove(&seq).map(|bytes| Attempt { bytes, seq });
+        match (error, awaited) {
+            (None, _) => work.stored(seq),
+            (Some(AnswerError { description }), Some(attempt)) => {
+                let is_own = description == refusal_of(RefusalReason::MaxPerSubject).description;
+                work.mover.attempts.refuse(attempt);
+                let outcome = if is_own { Outcome::Skipped } else { Outcome::NoRoom };
+                work.fail(outcome, &format!("refuses message {seq}: {description}"));
             }
-            Some(Answer { error: None, .. }) => work.stored(seq),
+            (Some(_), None) => {}
         }
-        if work.mover.unanswered.remove(&seq) && work.mover.unanswered.is_empty() && work.mover.unsent.is_empty() {
+        if awaited.is_some() && work.mover.unanswered.is_empty() && work.mover.unsent.is_empty() {
             work.end_round();
             self.queues.movers.wake(key);
         }
@@ -281,7 +284,7 @@ impl Work<'_, '_> {
             } else if self.mover.due.is_some_and(|due| now < due) {
                 return false;
             } else {
-                self.mover.unanswered.clear();
+                std::mem::take(&mut self.mover.unanswered).into_keys().for_each(|seq| self.mover.attempts.add(seq));
                 self.fail(Outcome::Unreachable, "does not answer");
             }
         }
@@ -290,8 +293,8 @@ impl Work<'_, '_> {
         }
         self.mover.pending = Pending::NONE;
         let has_letters = !self.mover.unsent.is_empty();
-        while let Some(&seq) = self.mover.unsent.front().filter(|_| self.mover.round_bytes < self.mover.window_bytes) {
-            if !self.send(seq) {
+        while let Some(&next) = self.mover.unsent.front().filter(|_| self.mover.round_bytes < self.mover.window_bytes) {
+            if !self.send(next) {
                 return true;
             }
             self.mover.unsent.pop_front();
@@ -317,16 +320,16 @@ impl Work<'_, '_> {
         };
         (mover.round_bytes, mover.sent_at) = (0, now);
         mover.attempts.reconcile(all.count(), || all.seqs());
-        let seqs = mover.attempts.choose(now, ROUND_LETTERS_MAX);
+        let chosen = mover.attempts.choose(now, ROUND_LETTERS_MAX);
         mover.set_timer(self.timers, key, mover.attempts.paused_until());
-        if seqs.is_empty() {
+        if chosen.is_empty() {
             return;
         }
         if !interest.is_named(self.mover.subscription.account, &wire::target_subject(self.account, self.target), b"") {
             return self.fail(Outcome::Unreachable, "does not exist, has no leader, or does not take dead letters");
         }
         match self.context.store.sync_consumer(self.context.now, key) {
-            Some(pending) => (self.mover.unsent, self.mover.pending) = (seqs.into(), pending),
+            Some(pending) => (self.mover.unsent, self.mover.pending) = (chosen.into(), pending),
             None => self.fail(Outcome::Unreachable, "gets nothing while the consumer's disk is full"),
         }
     }
@@ -336,22 +339,23 @@ impl Work<'_, '_> {
         let (now, mover) = (self.context.now.tick(), &mut *self.mover);
         let (outcome, round_ns) = (std::mem::take(&mut mover.outcome), now - mover.sent_at);
         mover.window_bytes = match round_ns {
-            _ if outcome != Outcome::Done => WINDOW_BYTES_MIN,
+            _ if outcome >= Outcome::NoRoom => WINDOW_BYTES_MIN,
             QUICK_NS.. => WINDOW_BYTES_MIN.max(mover.window_bytes / 2),
             _ => (2 * mover.round_bytes).clamp(mover.window_bytes, WINDOW_BYTES_MAX),
         };
-        // What is refused again and again takes at most half the time of its way.
-        mover.attempts.end_round(now, outcome, round_ns.min(TIMEOUT_NS_PER_BYTE * mover.round_bytes as i64));
+        // A timeout says nothing about the time that the letters have taken on their way.
+        let way_ns = round_ns.min(TIMEOUT_NS_PER_BYTE * mover.round_bytes as i64);
+        mover.attempts.end_round(now, outcome, if outcome == Outcome::Unreachable { 0 } else { way_ns });
         mover.failure.take_if(|_| !mover.attempts.is_failing());
         mover.set_timer(self.timers, self.key, Some(now));
     }
 
     /// Returns `false` if the message has to be read first.
-    fn send(&mut self, seq: u64) -> bool {
-        let key = self.key;
+    fn send(&mut self, chosen: Attempt) -> bool {
+        let (key, seq) = (self.key, chosen.seq);
         let Some(letter) = self.context.store.consumer(key).and_then(|consumer| consumer.dead_letters().get(seq))
         else {
-            self.mover.attempts.forget(seq);
+            self.mover.attempts.take(chosen);
             return true;
         };
         let detail = self.details.get(&self.context.store, key, seq);
@@ -361,7 +365,11 @@ impl Work<'_, '_> {
             let headers = headers_of((self.entry, self.restored), letter, message, &detail);
             copy = headers.map(|headers| (headers.len(), [&headers, message.payload].concat()));
         });
-        match (got.unwrap_or(Got::Nothing), copy) {
+        let got = got.unwrap_or(Got::Nothing);
+        if !matches!(got, Got::Later) {
+            self.mover.attempts.take(chosen);
+        }
+        match (got, copy) {
             (Got::Later, _) => return false,
             (Got::Message, Some((header_bytes, _))) if header_bytes > HEADERS_MAX => {
                 self.abandon(seq, "its headers leave no room for more");
@@ -373,15 +381,17 @@ impl Work<'_, '_> {
                 let letter =
                     Letter { reply: &reply, header_bytes, payload_bytes: bytes.len() - header_bytes, ..request };
                 self.context.out.post(&letter, |out| out.extend_from_slice(&bytes));
-                self.mover.unanswered.insert(seq);
+                self.mover.unanswered.insert(seq, bytes.len());
                 self.mover.round_bytes += bytes.len();
             }
             (Got::Message, None) => self.abandon(seq, &format!("it has been a dead letter {HOPS_MAX} times")),
             (Got::Unreadable(error @ ReadError::Damaged(_)), _) => self.abandon(seq, &error.to_string()),
-            (Got::Unreadable(error), _) => self.fail(Outcome::Refused, &format!("does not get message {seq}: {error}")),
+            (Got::Unreadable(error), _) => {
+                self.mover.attempts.refuse(chosen);
+                self.fail(Outcome::Skipped, &format!("does not get message {seq}: {error}"));
+            }
             (Got::Nothing, _) => _ = self.context.store.with_consumer(key, |consumer| consumer.removed(seq, seq)),
         }
-        self.mover.attempts.sent(seq);
         true
     }
 
@@ -389,7 +399,7 @@ impl Work<'_, '_> {
         if self.context.store.with_consumer(self.key, |consumer| consumer.dead_letter_stored(seq)) == Some(true) {
             self.mover.stored += 1;
         }
-        self.mover.attempts.stored(seq);
+        self.mover.attempts.stored();
         self.details.remove(self.context, self.key, seq);
     }
 
