@@ -234,6 +234,57 @@ fn refused_dead_letters_hold_up_no_other() {
 }
 
 #[test]
+fn a_refused_letter_moves_when_it_fits_however_many_never_do() {
+    let mut worker = start(1);
+    let mut small = target();
+    small["max_bytes"] = json!(100);
+    worker.api.create_stream("D", &small);
+    worker.consumer("C", &json!({"metadata": {"leat.dead_letter": "D"}}));
+    for bytes in [20_000; 200].into_iter().chain([1]) {
+        worker.api.ask("s.a", &"x".repeat(bytes));
+        let job = worker.fetch("C");
+        worker.reply(&job, "+TERM");
+    }
+    await_error(&mut worker.api, "message 201");
+    small["max_bytes"] = json!(10_000);
+    worker.api.update_stream("D", &small);
+    assert!(dead_letter(&mut worker.api, 1).1.contains("Sequence: 201\r\n"));
+}
+
+#[test]
+fn a_client_that_takes_the_id_of_a_dead_letter_does_not_displace_it() {
+    let mut worker = start(1);
+    worker.api.create_stream("D", &target());
+    worker.consumer("C", &json!({"metadata": {"leat.dead_letter": "D"}}));
+    worker.api.ask("s.a", "job");
+    let job = worker.fetch("C");
+    let time = job.rsplit('.').nth(1).expect("a subject for acknowledgements");
+    let id = format!("Nats-Msg-Id: S.C.1.{time}.0");
+    worker.api.ask_with("D", &[&id], "first");
+    worker.reply(&job, "+TERM");
+    assert!(dead_letter(&mut worker.api, 2).1.contains(&id));
+}
+
+#[test]
+fn a_queue_that_has_filled_its_quota_gets_rid_of_a_job_that_fails() {
+    skip_on_peer("dead letters");
+    let of_account = "}\naccounts { A { jetstream: {max_file: 1MB}, users: [{user: a}] } }\nno_auth_user: a";
+    for limit in [of_account, ", max_file_store: 1MB }"] {
+        let config = Config::new(&format!("jetstream {{ store_dir: jetstream {limit}"));
+        let server = config.server().shards(2).start();
+        let mut api = JsApi::new(server.requester());
+        api.create_stream("D", &target());
+        api.create_stream("S", &json!({"retention": "workqueue"}));
+        api.create_consumer("S", "C", &json!({"max_ack_pending": 1, "metadata": {"leat.dead_letter": "D"}}));
+        assert!((0..1000).any(|_| api.ask("S", &"x".repeat(10_000))["error"].is_object()));
+        api.0.send(request("$JS.API.CONSUMER.MSG.NEXT.S.C", "1"));
+        let first = api.0.next_msg().reply.expect("a delivery");
+        api.0.send(format!("PUB {first} 5\r\n+TERM\r\n"));
+        assert!(dead_letter(&mut api, 1).1.contains("Sequence: 1\r\n"));
+    }
+}
+
+#[test]
 fn a_dead_letter_is_not_sent_back_to_a_stream_that_would_drop_it() {
     skip_on_peer("dead letters");
     let mut worker = Worker::start(1, "interest");
@@ -316,6 +367,8 @@ fn nobody_writes_into_a_target_by_the_way_of_dead_letters() {
     assert_eq!(onlooker.next_msg().subject, way);
     let mut forger = JsApi::new(server.requester());
     forger.send_with(&way, "", &forged, "x");
+    assert!(String::from_utf8_lossy(&forger.0.fence()).contains("Permissions Violation"));
+    forger.send_with("D", "$LEAT.dead.answer.1.1", &["Nats-Msg-Id: 1"], "x");
     assert!(String::from_utf8_lossy(&forger.0.fence()).contains("Permissions Violation"));
     assert_eq!(api.messages("D"), 1);
 }

@@ -14,6 +14,9 @@ use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::log::StreamId;
 
+/// Dead letters are taken until a limit is exceeded by one of so many parts of it.
+const OVERDRAFT_PARTS: i64 = 16;
+
 /// What a stream or a consumer with this record takes in memory, about. Its configuration is kept in several forms, in which
 /// each text of a large one is an allocation.
 pub(super) fn memory_of_record(record: Option<&[u8]>) -> usize {
@@ -59,6 +62,18 @@ pub(super) struct Quota<'a> {
     replicas: usize,
     /// The account's limit is for the streams with as many replicas only.
     is_of_tier: bool,
+}
+
+impl Quota<'_> {
+    /// For dead letters. Without it, a queue that has filled the quota could not get rid of the jobs that block it.
+    pub(super) fn with_overdraft(self) -> Self {
+        let raised = |limit: Option<i64>| limit.map(|max| max.saturating_add(max / OVERDRAFT_PARTS));
+        Self {
+            server_bytes_max: raised(self.server_bytes_max),
+            account_bytes_max: raised(self.account_bytes_max),
+            ..self
+        }
+    }
 }
 
 impl Charge {

@@ -25,6 +25,8 @@ use crate::wire::headers::header_value;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::jetstream::home) enum Origin<'a> {
     Client,
+    /// A consumer, whose original stays until this copy is stored.
+    DeadLetter,
     /// The schedule on this subject, which is due again at `next`.
     Schedule {
         subject: &'a [u8],
@@ -81,7 +83,11 @@ impl Writer<'_> {
         if !matches!(origin, Origin::Gap)
             && let Some(quota) = entry.charge.quota(context.server).map_err(Rejection::Quota)?
         {
-            let sizes = all.iter().map(|it| it.subject.len() + it.headers.len() + it.payload.len());
+            let (quota, counted) = match origin {
+                Origin::DeadLetter => (quota.with_overdraft(), &[][..]),
+                _ => (quota, all),
+            };
+            let sizes = counted.iter().map(|it| it.subject.len() + it.headers.len() + it.payload.len());
             self.streams.check_quota(context, of, &quota, sizes).map_err(Rejection::Quota)?;
             entry = self.streams.get_mut(of).expect("checking deletes nothing");
         }
@@ -91,7 +97,7 @@ impl Writer<'_> {
         match origin {
             Origin::Source { key, position } => values = self.positions.for_entry(context, of, key, position),
             Origin::Mirror { acknowledges: true } => values = self.positions.time_for_entry(context, of),
-            Origin::Mirror { acknowledges: false } | Origin::Gap | Origin::Sessions(_) => {}
+            Origin::Mirror { acknowledges: false } | Origin::Gap | Origin::Sessions(_) | Origin::DeadLetter => {}
             Origin::Client | Origin::Archive if !entry.config.allow_msg_schedules => {}
             Origin::Client | Origin::Archive | Origin::Schedule { .. } => {
                 planned = entry.schedules.changes_by(context.now.time(), all);

@@ -30,15 +30,18 @@ use super::{Agenda, Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::subject::has_wildcard;
 use crate::base::work::WorkMeter;
+use crate::jetstream::Server;
 use crate::jetstream::api::answers::publish_failure;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupHeader, Ttl};
+use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::crossing::fast_batch_reply;
 use crate::shard::service::{Backpressure, Offer, ServiceMessage, Source, StreamOutcome};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
+use crate::wire::dead_letters;
 use crate::wire::headers::header_value;
 
 /// What a trace says of a message whose id is known.
@@ -137,6 +140,11 @@ impl<'a> From<&ServiceMessage<'a>> for Publish<'a> {
 }
 
 impl Publish<'_> {
+    fn is_dead_letter(&self, server: &Server) -> bool {
+        server.system_account.is_none_or(|system| system == self.account)
+            && without_prefix(self.reply).starts_with(dead_letters::ANSWERS.as_bytes())
+    }
+
     /// Whether it may have a wildcard to look for, or complete a batch that has.
     pub(super) fn may_scan(&self) -> bool {
         let names = ["Nats-Expected-Last-Subject-Sequence-Subject", "Nats-Batch-Commit"];
@@ -331,7 +339,11 @@ impl Writer<'_> {
         let (mut message, objection) = entry.inbound(context, of, &publish, &said)?;
         // Who repeats a compare-and-set after a failover has outdated its expectation.
         message.checks.is_replicated = entry.config.replicas() > 1;
-        let admitted = match self.append(context, of, Messages::One(&message), Origin::Client) {
+        let mut origin = Origin::Client;
+        if message.id.is_some() && publish.is_dead_letter(context.server) {
+            (message.id, origin) = (said.id.map(hash_of_letter), Origin::DeadLetter);
+        }
+        let admitted = match self.append(context, of, Messages::One(&message), origin) {
             Ok(admitted) if admitted.duplicate => return Ok((admitted, None)),
             Ok(admitted) => admitted,
             Err(Rejection::Later) => return Err(Objection::Later),
@@ -657,4 +669,9 @@ pub(super) fn rollup_of(said: &PublishHeaders<'_>) -> Rollup {
 /// An id as the engine remembers it. Part of what is stored: another function would forget the ids of before.
 pub(super) fn hash(id: &[u8]) -> u128 {
     xxhash_rust::xxh3::xxh3_128(id)
+}
+
+/// The same for a dead letter, whose id a client could foresee and use first. No value of a header has a line break.
+fn hash_of_letter(id: &[u8]) -> u128 {
+    hash(&[b"\r\n", id].concat())
 }
