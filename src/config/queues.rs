@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::DEFAULT_ACCOUNT;
 use super::access::accounts::Access;
 use super::grammar::Value;
+use super::jetstream::is_valid_name;
 use super::keys::{Item, Key, KeyReader};
 
 /// Most tokens of one key, and bytes in the name of a header or a stream.
@@ -60,8 +61,10 @@ impl fmt::Display for OrderBy {
 /// Why a message is a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Cause {
+pub enum Cause {
+    /// It has been delivered as often as it may.
     MaxDeliver,
+    /// A worker has terminated it.
     Term,
 }
 
@@ -110,8 +113,7 @@ impl fmt::Display for Causes {
 
 /// The name of a stream that is to get dead letters.
 pub(crate) fn target_name(text: &str) -> Result<String, String> {
-    let is_bad = |it: char| it.is_ascii_whitespace() || ".*>/\\".contains(it);
-    let name = Some(text.trim()).filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(is_bad));
+    let name = Some(text.trim()).filter(|name| is_valid_name(name) && name.len() <= NAME_BYTES_MAX);
     name.map(str::to_owned).ok_or_else(|| "expected the name of a stream".to_owned())
 }
 

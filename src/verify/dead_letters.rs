@@ -1,7 +1,6 @@
 //! The stream that takes the dead letters of a work queue: what they look like, and when it can have stored one.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::ops::RangeInclusive;
 
 use data_encoding::BASE64;
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 use super::history::{Answer, History, NEVER, Proof, Request, Seen, Time};
 use super::message::header;
 use super::violation::{Findings, Promise};
+use crate::config::queues::Cause;
 
 /// What a worker says to terminate a job.
 pub const TERM: &str = "+TERM it cannot be done";
@@ -24,15 +24,6 @@ pub struct DeadLetter {
     pub original: Seen,
     /// Why it says it is there, and after how many deliveries; or its headers, if any of them is wrong.
     pub cause: Result<(Cause, u64), Box<str>>,
-}
-
-/// Why a job becomes a dead letter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// A worker has terminated it.
-    Term,
-    /// It is exhausted.
-    MaxDeliver,
 }
 
 /// What reads and updates tell about the target.
@@ -116,6 +107,7 @@ impl Target {
                         });
                     }
                     Ok((cause, count)) => {
+                        let cause = cause.name();
                         let summary = format_args!("seq {seq} is a dead letter by {cause} after {count} deliveries");
                         findings.report(Promise::Failed, &[id], summary);
                     }
@@ -148,14 +140,5 @@ impl Target {
     pub(super) fn stored_from(&self, seq: u64, failed: Time) -> Time {
         let from = self.lacked(seq).map_or(failed, |read| read.at.max(failed));
         self.open.iter().filter(|open| *open.end() >= from).map(|open| from.max(*open.start())).fold(NEVER, Time::min)
-    }
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Term => "term",
-            Self::MaxDeliver => "max_deliver",
-        })
     }
 }

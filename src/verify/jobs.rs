@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde_json::{Value, json};
 
-use super::dead_letters::{Cause, Target};
+use super::dead_letters::Target;
 use super::history::{History, NEVER, OpId, Proof, Request, Time};
 use super::ledger::{Ledger, Message};
 use super::message::KEY_HEADER;
 use super::violation::{Findings, Promise};
+use crate::config::queues::Cause;
 
 /// The settings of the only consumer of a work queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +107,7 @@ pub(super) fn check(ledger: &Ledger<'_>, findings: &mut Findings<'_>) {
             let from = if letter.cause == Cause::Term { terminated } else { exhausted };
             let bound = job.confirmed.map_or(letter.read, |confirmed| confirmed.min(letter.read));
             if from > bound.at {
-                let (seq, cause) = (message.seq, letter.cause);
+                let (seq, cause) = (message.seq, letter.cause.name());
                 let summary = format_args!("seq {seq} is a dead letter by {cause}, which it was not by {}", bound.op);
                 findings.report(Promise::Failed, &[message.id, bound.op, letter.read.op], summary);
             }

@@ -35,7 +35,8 @@ mod reads;
 mod tests;
 mod violation;
 
-pub use dead_letters::{Cause, DeadLetter, TERM};
+pub use crate::config::queues::Cause;
+pub use dead_letters::{DeadLetter, TERM};
 pub use history::{
     Answer, BatchPart, Config, ConsumerId, CopyKind, Filter, History, OpId, Publish, Query, Request, Restart,
     Retention, Rollup, Seen, Subject, Time,

@@ -14,8 +14,8 @@ use crate::cli::remote::error::Result;
 use crate::cli::remote::login::{Endpoint, Files, literal_subject};
 use crate::cli::store::help_or_refusal;
 use crate::cli::{CliError, Command};
+use crate::config::jetstream::is_valid_name;
 use crate::config::options::DEFAULT_PORT;
-use crate::jetstream::api::config::stream_rules::is_valid_name;
 
 /// The word that asks for it.
 pub(in crate::cli) const WORD: &str = "redrive";

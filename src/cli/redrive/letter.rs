@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::printable;
 use crate::base::subject::is_valid_literal;
 use crate::cli::remote::api::StoredMessage;
-use crate::jetstream::api::config::stream_rules::is_valid_name;
+use crate::config::jetstream::is_valid_name;
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::api::time::WireTime;
 use crate::wire::client::OwnedMessage;

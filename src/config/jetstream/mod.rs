@@ -333,6 +333,12 @@ fn show_nanos(nanos: Option<i64>) -> String {
     nanos.map(|nanos| Duration::from_nanos(nanos.unsigned_abs())).log_value()
 }
 
+/// Whether a name may be that of a stream or a consumer.
+pub(crate) fn is_valid_name(name: &str) -> bool {
+    let is_bad = |byte: u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | 0x0c | b'.' | b'*' | b'>' | b'/' | b'\\');
+    !name.is_empty() && !name.bytes().any(is_bad)
+}
+
 impl LogValue for Option<bool> {
     fn log_value(&self) -> String {
         self.map(|on| on.to_string()).unwrap_or_default()

@@ -6,12 +6,12 @@ use std::collections::{HashMap, HashSet};
 use serde::{Deserialize, Serialize};
 
 use super::stream::{StreamConfig, is_default};
-use super::stream_rules::is_valid_name;
 use super::{invalid_if, refuse_if};
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::server_id::name_hash;
 use crate::base::subject::{OverlapSet, intersection, is_subset, is_valid_literal, is_valid_subscription, overlaps};
 use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
+use crate::config::jetstream::is_valid_name;
 use crate::jetstream::api::errors::{ApiError, fixed};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS, spend_comparison};
 use crate::jetstream::api::time::WireTime;

@@ -5,7 +5,7 @@ use super::stream::{
 };
 use super::{invalid_if, refuse_if};
 use crate::base::subject::{OverlapSet, is_subset, is_valid_subscription, overlaps};
-use crate::config::jetstream::REPLICAS_MAX;
+use crate::config::jetstream::{REPLICAS_MAX, is_valid_name};
 use crate::config::values::duration;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
@@ -18,12 +18,6 @@ pub(crate) const DESCRIPTION_BYTES_MAX: usize = 4096;
 pub(crate) const METADATA_BYTES_MAX: usize = 128 << 10;
 const LEAST_TIME: i64 = 100_000_000;
 const DUPLICATE_WINDOW: i64 = 120_000_000_000;
-
-/// Whether a name may be that of a stream or a consumer.
-pub(crate) fn is_valid_name(name: &str) -> bool {
-    let is_bad = |byte: u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | 0x0c | b'.' | b'*' | b'>' | b'/' | b'\\');
-    !name.is_empty() && !name.bytes().any(is_bad)
-}
 
 impl StreamConfig {
     /// The configuration with all defaults filled in. `window_max` is the longest window for duplicates that the server

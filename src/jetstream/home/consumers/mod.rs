@@ -20,6 +20,7 @@ pub(super) mod start;
 pub(super) mod tenures;
 mod term_details;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -765,7 +766,7 @@ impl ConsumerHandler<'_> {
         // Somebody else may have made it just now.
         let pending = pending.max(context.store.consumer_made(key));
         let entry = &self.consumers.entries[&key];
-        let config = shown(&self.consumers.queues.shown(context, key, &entry.config));
+        let config = shown(self.consumers.queues.shown(context, key, &entry.config));
         let info = info_of(context, key, entry, &config).expect("the store has each consumer of the home");
         // Copiers of earlier versions take whatever has headers for a heartbeat.
         let is_for_copier =
@@ -943,8 +944,8 @@ impl Home {
 }
 
 /// The configuration as answers show it: with the versions of this server.
-pub(super) fn shown(config: &ConsumerConfig) -> ConsumerConfig {
-    let mut config = config.clone();
+pub(super) fn shown(config: Cow<'_, ConsumerConfig>) -> ConsumerConfig {
+    let mut config = config.into_owned();
     config.metadata.insert(SERVER_VERSION.to_owned(), version::COMPATIBLE_WITH.to_owned());
     config.metadata.insert(SERVER_LEVEL.to_owned(), API_LEVEL.to_string());
     config

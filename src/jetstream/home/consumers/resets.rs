@@ -78,7 +78,7 @@ impl ConsumerHandler<'_> {
         }
         let pending = reset.done.unwrap_or(Pending::NONE);
         let entry = &self.consumers.entries[&key];
-        let config = shown(&self.consumers.queues.shown(context, key, &entry.config));
+        let config = shown(self.consumers.queues.shown(context, key, &entry.config));
         let Some(info) = info_of(context, key, entry, &config) else { return };
         let answer = ResetAnswer { info, reset_seq: reset.seq };
         let stream = &self.streams[key.stream];

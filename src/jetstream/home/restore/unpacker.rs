@@ -11,12 +11,13 @@ use serde::Deserialize;
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::is_blank;
+use crate::config::jetstream::is_valid_name;
 use crate::jetstream::api::archive::{
     ArchiveEntry, ArchiveReader, CONSUMERS, Damage, HISTORY, REMOVAL, SCHEDULE, SOURCE, STATE,
 };
 use crate::jetstream::api::config::origins::{StreamSource, is_identity};
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
+use crate::jetstream::api::config::stream_rules::NAME_BYTES_MAX;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::PublishHeaders;
 use crate::jetstream::api::limits::SEQ_MAX;

@@ -4,9 +4,10 @@ use serde::Deserialize;
 
 use super::Mail;
 use crate::base::clock::Time;
+use crate::config::jetstream::is_valid_name;
 use crate::jetstream::api::config::origins::{IDENTITY_HEADER, is_identity};
 use crate::jetstream::api::config::stream::RetentionPolicy;
-use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
+use crate::jetstream::api::config::stream_rules::NAME_BYTES_MAX;
 use crate::jetstream::api::errors::ApiError;
 use crate::wire::headers::header_value;
 
