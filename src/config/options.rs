@@ -216,14 +216,23 @@ pub struct Options {
     pub machine: Machine,
     /// Microseconds that the first record of a commit waits for company.
     pub commit_delay_us: u64,
-    /// The start deletes the copies of streams that were set aside.
-    pub drops_set_aside: bool,
+    /// What guards the store against losses, and follows them.
+    pub recovery: Recovery,
     /// What `leat` says of accounts by their names.
     pub tenants: Tenants,
     /// A message for a queue group stays on the server of its publisher if the group has a member there.
     pub prefers_local_members: bool,
     /// Those that are switched on.
     pub feature_flags: Vec<String>,
+}
+
+/// See [`Options::recovery`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Recovery {
+    /// The start deletes the copies of streams that were set aside.
+    pub(crate) drops_set_aside: bool,
+    /// The start accepts the loss of the files that the store lacks.
+    pub(crate) accepts_loss: bool,
 }
 
 /// Kernel interface by which a shard waits for sockets and uses files.
@@ -393,7 +402,7 @@ impl Default for Options {
             memory_limit: None,
             machine: Machine::default(),
             commit_delay_us: 0,
-            drops_set_aside: false,
+            recovery: Recovery::default(),
             tenants: Tenants::default(),
             prefers_local_members: false,
             feature_flags: Vec::new(),

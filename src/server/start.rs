@@ -298,7 +298,7 @@ pub(super) fn start_services(options: &Options) -> Result<Vec<ServicePlan>, Star
         return Ok(Vec::new());
     }
     let shards = u16::try_from(options.cores.len()).unwrap_or(u16::MAX);
-    let started = start::start(protocols, store_options(options), shards, &options.data_dirs, options.drops_set_aside);
+    let started = start::start(protocols, store_options(options), shards, options);
     started.map_err(|error| StartError::Persistence(protocols.label(), error))
 }
 

@@ -187,7 +187,7 @@ impl World {
             streaming: Some(&self.options).filter(|_| self.served != Served::JetStream),
             jetstream: Some(&self.jetstream).filter(|_| self.served != Served::Streaming),
         };
-        let assembled = assemble(&self.clock, protocols, stores, 0, shards)?;
+        let assembled = assemble(&self.clock, protocols, stores, Vec::new(), 0, shards)?;
         let instance = |(service, logs): (Box<dyn Service + Send>, Vec<LogId>)| Instance {
             subscriptions: service.subscriptions(),
             service,

@@ -13,6 +13,7 @@ mod live_page;
 mod load_generator;
 mod load_report;
 pub(crate) mod metrics;
+mod missing_files;
 mod monitoring;
 mod package;
 mod prometheus;

@@ -127,7 +127,14 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["drop_set_aside"],
         "false",
         "At the start, delete the copies of streams that were set aside",
-        drops_set_aside
+        recovery.drops_set_aside
+    )
+    .switch(&[]),
+    switch!(
+        &["accept_loss"],
+        "false",
+        "At the start, accept the loss of the files that the store lacks, so that it is healthy",
+        recovery.accepts_loss
     )
     .switch(&[]),
     number!(

@@ -12,6 +12,7 @@
 //! log-000/00000000.index      its index, which is built again if it is missing
 //! log-000/newest              the note of its newest segment
 //! log-000/newest.new          the note before that, to be written over by the next one
+//! log-000/losses.json         which files the log has lacked, if any, and whether the operator has accepted that
 //! log-001/…                   the next log; it may be a symbolic link to a directory on another disk
 //! log-001/lock                behind such a link: as the lock of the store
 //! log-001/owner               likewise: the path of the store that has the link
@@ -30,6 +31,8 @@ pub(crate) const IMPORTED: &str = "store.import";
 pub(crate) const OWNER: &str = "owner";
 /// The note of the newest segment of a log.
 pub(crate) const NOTE: &str = "newest";
+/// What a log has lost with its files.
+pub(crate) const LOSSES: &str = "losses.json";
 /// How the name of an index ends.
 const INDEX: &str = ".index";
 /// A file by which direct I/O is tried.
@@ -52,7 +55,7 @@ pub(crate) fn is_beside_store(name: &str) -> bool {
 
 /// Whether a file of this name may be beside the segments of a log.
 pub(crate) fn is_in_log(name: &str) -> bool {
-    let exchanged = [IDENTITY, KEY, NOTE, OWNER];
+    let exchanged = [IDENTITY, KEY, NOTE, OWNER, LOSSES];
     index_named(name).is_some()
         || [PROBE, LOCK].contains(&name)
         || exchanged.contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))

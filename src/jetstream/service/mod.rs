@@ -829,6 +829,10 @@ impl JetStream {
         Outlet { home: &mut self.homes[log], now, server: &self.server, random: &mut self.random }
     }
 
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.server.membership.mode == Mode::Clustered
+    }
+
     /// What makes the server unhealthy until its configuration changes.
     pub(crate) fn fault(&self) -> Option<&str> {
         self.cluster.as_ref()?.fault()

@@ -97,8 +97,10 @@ impl Running {
         let mut open = || {
             plan_import(options)?.map_or(Ok(()), |import| import())?;
             super::measure_disk(options);
-            // The flag was given for the copies that the start has found.
-            start_services(&Options { drops_set_aside: false, ..options.clone() }).map_err(|error| error.to_string())
+            // These flags were given for what the start has found.
+            let mut options = options.clone();
+            (options.recovery.drops_set_aside, options.recovery.accepts_loss) = (false, false);
+            start_services(&options).map_err(|error| error.to_string())
         };
         thread::scope(|scope| {
             let (done, opened) = bounded(1);

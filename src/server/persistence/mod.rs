@@ -17,6 +17,7 @@
 //! protocols have published.
 
 mod cache_size;
+mod losses;
 mod outlet;
 mod replicating;
 mod service;

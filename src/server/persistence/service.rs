@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::cache_size::CacheSize;
+use super::losses::Losses;
 use super::outlet;
 use super::replicating::{RELAYED_FRAME, Replicating};
 use crate::auth::AccountNo;
@@ -27,7 +28,8 @@ pub(super) struct Persistence {
     /// The logs of this shard.
     logs: Vec<SharedLog>,
     places: Arc<Places>,
-    /// Of their caches, in the same order.
+    /// Theirs, and the sizes of their caches, in the same order.
+    losses: Vec<Losses>,
     cache_sizes: Vec<CacheSize>,
     caches_grow: bool,
     budget: Arc<Budget>,
@@ -275,14 +277,17 @@ impl Service for Persistence {
         let details = want.get().map(|want| self.report(now, want).into()).unwrap_or_default();
         let name_of = |meta: &[u8]| jetstream::name_in_meta(meta).or_else(|| streaming::name_in_meta(meta));
         let aside = self.logs.iter().flat_map(|log| log.describe_aside(name_of));
-        let of_jetstream = self.jetstream.as_ref().and_then(JetStream::fault);
-        let of_jetstream = of_jetstream.map(|text| Fault { text: text.to_owned(), is_disk_failure: false });
+        let is_clustered = self.jetstream.as_ref().is_none_or(JetStream::is_clustered)
+            && self.streaming.as_ref().is_none_or(|streaming| streaming.node_id().is_some());
+        let losses = self.losses.iter_mut().zip(&self.logs).filter_map(|(it, log)| it.fault(&log.store, is_clustered));
+        let of_jetstream = self.jetstream.as_ref().and_then(JetStream::fault).map(str::to_owned);
+        let others = losses.chain(of_jetstream).map(|text| Fault { text, is_disk_failure: false });
         let of_logs = self
             .logs
             .iter()
             .flat_map(|log| log.faults(now).map(|text| Fault { text, is_disk_failure: !log.lacks_only_space() }));
         ServiceSnapshot {
-            faults: of_logs.chain(of_jetstream).collect(),
+            faults: of_logs.chain(others).collect(),
             warnings: aside
                 .chain(self.jetstream.iter().flat_map(JetStream::warnings))
                 .chain(self.streaming.as_ref().and_then(|it| it.warning()))
@@ -295,6 +300,7 @@ impl Service for Persistence {
 impl Persistence {
     pub(super) fn new(
         logs: Vec<SharedLog>,
+        losses: Vec<Losses>,
         places: Arc<Places>,
         streaming: Option<Streaming>,
         jetstream: Option<JetStream>,
@@ -302,6 +308,7 @@ impl Persistence {
         let cache_sizes = logs.iter().map(|log| CacheSize::new(log.store.cache.figures())).collect();
         Self {
             logs,
+            losses,
             places,
             cache_sizes,
             caches_grow: false,

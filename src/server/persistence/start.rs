@@ -7,9 +7,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::losses::{Findings, Losses};
 use super::outlet::{VERIFY, stream_name};
 use super::service::Persistence;
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Time};
 use crate::config::streaming::StoreType;
 use crate::config::{self, Secret};
 use crate::host::{self, Problem, predecessor};
@@ -17,7 +18,7 @@ use crate::io::disk::encryption::Keys;
 use crate::io::disk::in_place::Overwrites;
 use crate::io::disk::layout::IMPORTED;
 use crate::io::disk::log_directory::{LogDirectory, LogReader};
-use crate::io::disk::store_directory::{StoreDirectory, Unusable};
+use crate::io::disk::store_directory::{Oddity, StoreDirectory, Unusable};
 use crate::io::driver::ServicePlan;
 use crate::jetstream;
 use crate::shard::service::Service;
@@ -131,8 +132,7 @@ pub(crate) fn start(
     protocols: Protocols<'_>,
     of_store: store::Options,
     shards: u16,
-    data_dirs: &[PathBuf],
-    drops_set_aside: bool,
+    options: &config::Options,
 ) -> Result<Vec<ServicePlan>, CannotStart> {
     let label = protocols.label();
     if let Some(options) = protocols.streaming {
@@ -140,7 +140,7 @@ pub(crate) fn start(
         tracing::info!("STREAM: Recovering the state...");
     }
     let clock = Clock::start();
-    let mut added = 0;
+    let (mut added, mut losses) = (0, Vec::new());
     let (mut stores, directory) = match protocols.directory()? {
         None => (in_memory(of_store, shards)?, None),
         Some(path) => {
@@ -150,7 +150,7 @@ pub(crate) fn start(
             let of_store = with_allowed_sizes(of_store)?;
             let waiting = |why: &Unusable| tracing::info!("{label}: {why}, waiting for it to end");
             let keys = protocols.keys()?;
-            let mut directory = StoreDirectory::open_with_retries(&path, shards, data_dirs, &keys, waiting)
+            let mut directory = StoreDirectory::open_with_retries(&path, shards, &options.data_dirs, &keys, waiting)
                 .map_err(CannotStart::Directory)?;
             // The cores of an import say nothing of the server that will use the store.
             if protocols.jetstream.is_none_or(|options| !options.is_importing) {
@@ -179,7 +179,9 @@ pub(crate) fn start(
             if protocols.jetstream.is_some() {
                 tracing::info!("JetStream: Store Directory: {:?}", path.display().to_string());
             }
-            let stores = in_files(label, &clock, &directory, of_store)?;
+            let opened = in_files(label, &clock, &directory, of_store)?;
+            losses = open_losses(label, &clock, &directory, &opened, options.recovery.accepts_loss);
+            let stores = Vec::from_iter(opened.into_iter().map(|Opened { store, .. }| (store.log().id(), store)));
             if stores.iter().all(|(_, store)| store.streams().next().is_none()) && !path.join(IMPORTED).exists() {
                 tell_of_nats_server(&path);
             }
@@ -188,10 +190,10 @@ pub(crate) fn start(
     };
     let mut clock = clock.go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max());
     clock.read();
-    if drops_set_aside {
+    if options.recovery.drops_set_aside {
         stores.iter_mut().for_each(|(log, store)| delete_set_aside(&clock, *log, store));
     }
-    let assembled = assemble(&clock, protocols, stores, added, shards)?;
+    let assembled = assemble(&clock, protocols, stores, losses, added, shards)?;
     if let Some(options) = protocols.streaming {
         report::subjects(options).iter().for_each(|line| tracing::debug!("STREAM: {line}"));
         let place = protocols.directory()?;
@@ -210,7 +212,7 @@ pub(crate) fn start(
 pub(crate) type Assembled = (Box<dyn Service + Send>, Vec<LogId>);
 
 /// An instance for each of `shards` shards with the numbers of its logs, from all logs of a store, of which this start
-/// has `added` the last ones.
+/// has `added` the last ones. `losses` are in the same order, for logs with files.
 ///
 /// # Errors
 /// The store belongs to another service.
@@ -218,6 +220,7 @@ pub(crate) fn assemble(
     now: &Clock,
     protocols: Protocols<'_>,
     stores: Vec<(LogId, Store)>,
+    mut losses: Vec<Losses>,
     added: usize,
     shards: u16,
 ) -> Result<Vec<Assembled>, CannotStart> {
@@ -247,7 +250,11 @@ pub(crate) fn assemble(
         let ids = logs.iter().map(|log| log.id).collect();
         let streaming = recovered.as_mut().map(|recovered| recovered.instance(now, &places, shard, &mut logs));
         let jetstream = jetstream.as_mut().map(|jetstream| jetstream.next(shard, &logs));
-        (Box::new(Persistence::new(logs, places.clone(), streaming, jetstream)) as Box<dyn Service + Send>, ids)
+        let losses = logs
+            .iter()
+            .map(|log| losses.get_mut(usize::from(log.id.0)).map(std::mem::take).unwrap_or_default())
+            .collect();
+        (Box::new(Persistence::new(logs, losses, places.clone(), streaming, jetstream)) as Box<dyn Service + Send>, ids)
     });
     Ok(instances.collect())
 }
@@ -318,13 +325,25 @@ fn in_memory(of_store: store::Options, shards: u16) -> Result<Vec<(LogId, Store)
     Ok((0..shards).map(|log| (LogId(log), Store::in_memory(LogId(log), StoreId(id), of_store))).collect())
 }
 
+/// What each log has lost with its files, now or before.
+fn open_losses(label: &str, now: &Clock, directory: &StoreDirectory, logs: &[Opened], accepts: bool) -> Vec<Losses> {
+    let is_clustered = logs.iter().any(|Opened { store, .. }| store.streams().any(|of| store.replica(of).is_some()));
+    let open = |(Opened { store, report }, place): (&Opened, &LogDirectory)| {
+        let was_empty = directory.oddities().contains(&Oddity::Emptied(place.path().to_owned()));
+        let now = now.time().max(store.latest_time().map_or(Time::MIN, |time| time + 1));
+        let found = Findings { directory: place.path(), store, repairs: &report.repairs, was_empty, now };
+        Losses::open(label, &found, is_clustered, accepts)
+    };
+    logs.iter().zip(directory.logs()).map(open).collect()
+}
+
 /// The logs of a store, opened side by side.
 fn in_files(
     label: &'static str,
     now: &Clock,
     directory: &StoreDirectory,
     of_store: store::Options,
-) -> Result<Vec<(LogId, Store)>, CannotStart> {
+) -> Result<Vec<Opened>, CannotStart> {
     let open = |log: LogId, place: &LogDirectory, free_space: Arc<FreeSpace>| {
         let mut reader = LogReader::new(place);
         let opened = Store::open(&mut reader, now, log, directory.id(), of_store);
@@ -347,7 +366,7 @@ fn in_files(
         if let Some(free) = place.free_bytes() {
             store.set_free_space(free);
         }
-        Ok((log, store))
+        Ok(Opened { store, report })
     };
     std::thread::scope(|scope| {
         let logs = directory.logs().iter().zip(0..);

@@ -209,7 +209,8 @@ impl Server {
             let (stores, added) = self.volume.open(&clock, shards);
             let clock = clock.go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max());
             let protocols = Protocols { streaming: options.streaming.as_ref(), jetstream: jetstream.as_ref() };
-            let instances = assemble(&clock, protocols, stores, added, shards as u16).expect("it is its own store");
+            let instances =
+                assemble(&clock, protocols, stores, Vec::new(), added, shards as u16).expect("it is its own store");
             for (shard, (service, own)) in instances.into_iter().enumerate() {
                 cores[shard].shard.install(service, clock.clone());
                 logs.extend(own.into_iter().map(|log| (log, (shard, None))));
