@@ -133,6 +133,29 @@ fn acknowledgements_from_before_the_restore_of_a_volume_complete_no_new_message(
 }
 
 #[test]
+fn a_connection_that_has_completed_what_a_restored_volume_has_open_is_closed() {
+    let far = 3;
+    let mut cluster = Cluster::start_with(&[1; 4], |number, settings| {
+        settings.top += "\nmqtt { listen: \"127.0.0.1:-1\", stream_replicas: 1 }";
+        settings.jetstream.take_if(|_| number == far);
+    });
+    let mut subscriber = Hello::persistent("s").connect(&cluster[far]);
+    subscriber.subscribe("a", 1);
+    subscriber.publish(QOS1, "a", "open");
+    let (open, keeper) = (subscriber.next_publish(), cluster.await_leader(STREAM));
+    let snapshot = cluster.snapshot(keeper);
+    cluster.restart(keeper);
+    subscriber.ack(PUBACK, open.id);
+    subscriber.publish(QOS1, "other", "behind the acknowledgement");
+    cluster.kill(keeper);
+    subscriber.send_publish(QOS1, "other", 9, b"", "waits");
+    cluster.restore(keeper, &snapshot);
+    cluster.restart(keeper);
+    while subscriber.next_packet().is_some() {}
+    assert!(Hello::persistent("s").connect(&cluster[far]).receive().ends_with(" a open"));
+}
+
+#[test]
 fn clean_sessions_connect_and_talk_without_a_majority_and_nothing_is_acknowledged() {
     let mut cluster = start_with("");
     Hello::persistent("s").connect(&cluster[0]).subscribe("a", 1);

@@ -181,6 +181,14 @@ fn a_server_that_denies_an_account_jetstream_waits_for_the_store_that_the_others
 }
 
 #[test]
+fn a_server_without_jetstream_acknowledges_where_only_a_nats_server_has_that() {
+    let text = format!("{ACCOUNTS}\n{}", cluster("", &[free_port()]));
+    let theirs = Site::start(Reference, &format!("server_name: theirs\njetstream {{ store_dir: store }}\n{text}"));
+    let (_front, port) = start(Leat(1), "front", &format!("{ACCOUNTS}\n{}", cluster("", &[theirs.route])));
+    Hello::clean("").of("a").connect_to(port).publish(QOS1, "a", "x");
+}
+
+#[test]
 fn a_cluster_without_jetstream_acknowledges_when_all_its_routes_have_said_so() {
     let route = free_port();
     let (_front, port) = start(Leat(1), "front", &cluster("", &[route]));

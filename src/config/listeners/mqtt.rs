@@ -96,9 +96,12 @@ impl MqttSettings {
     }
 
     /// Whether an account has no way to any JetStream. Without a remote, it is not the hub's account of its name.
-    pub(crate) fn rules_out_store(&self, account: &str) -> bool {
-        let is_unlinked = || self.linked_accounts.as_ref().is_some_and(|names| names.iter().all(|it| it != account));
-        self.keeper == Keeper::Nobody || self.keeper == Keeper::Hub && is_unlinked()
+    pub(crate) fn rules_out_store(&self, account: &str, has_jetstream: bool) -> bool {
+        match self.keeper {
+            Keeper::Nobody => true,
+            Keeper::Itself if has_jetstream => false,
+            _ => self.linked_accounts.as_ref().is_some_and(|names| names.iter().all(|it| it != account)),
+        }
     }
 }
 

@@ -11,10 +11,13 @@ use crate::auth::AccountNo;
 use crate::jetstream::Server;
 use crate::jetstream::relay::Passed;
 use crate::shard::service::{Letter, Outbox, Subscription};
-use crate::wire::mqtt::link::{STREAM, Verdict, lookup_subject};
+use crate::wire::mqtt::link::{Question, STREAM, Verdict, lookup_subject};
+use crate::wire::mqtt::stream;
 
 /// Of a new store, unless its creator's configuration names a number.
 const REPLICAS_MAX: usize = 3;
+/// The reply subject of a request whose answer is not needed. No filter with a leading wildcard gets it.
+const UNHEARD: &[u8] = b"$MQTT.sys.unheard";
 
 /// Begins to take lookups, in the system account.
 pub(in crate::jetstream) fn listen_for_lookups(server: &Server, account: AccountNo, out: &mut Outbox) {
@@ -26,20 +29,35 @@ pub(in crate::jetstream) fn listen_for_lookups(server: &Server, account: Account
 impl Cluster {
     /// Stays silent where it cannot tell. The link then waits, and asks again.
     pub(super) fn answer_lookup(&self, context: &mut MetaContext<'_>, passed: Passed<'_>) {
-        let Ok(account) = str::from_utf8(passed.payload) else { return };
+        let Ok(Question { account, replicas }) = Question::decode(passed.payload) else { return };
         let is_asked = passed.subject != lookup_subject(None) || self.answers_for_all(context);
-        let is_alone = self.membership.mode == Mode::Standalone;
-        let knows = is_alone || matches!(self.replicas.confirmation, Confirmation::Received | Confirmation::TimedOut);
-        let has_jetstream = context.server.accounts.with_streams(account).is_some();
-        let is_kept = self.directory.find(account, STREAM).is_some_and(|stream| self.may_be_served(stream));
-        if !is_asked || !knows || !has_jetstream && is_kept || passed.reply.is_empty() {
+        let (accounts, stream) = (&context.server.accounts, self.directory.find(&account, STREAM));
+        let granted = accounts.with_streams(&account);
+        let is_kept = stream.is_some_and(|stream| self.may_be_served(stream));
+        if !is_asked || !self.knows_stores() || granted.is_none() && is_kept || passed.reply.is_empty() {
             return;
         }
         let is_near = |id: &_| self.membership.cluster_of(*id) == self.membership.cluster_name;
-        let replicas = self.directory.voters().into_iter().filter(is_near).count().clamp(1, REPLICAS_MAX) as u32;
-        let verdict = Verdict { has_jetstream, replicas }.encode_to_vec();
-        let letter = Letter { payload_bytes: verdict.len(), ..Letter::to(passed.account, passed.reply) };
-        context.out.post(&letter, |bytes| bytes.extend_from_slice(&verdict));
+        let near = || self.directory.voters().into_iter().filter(is_near).count().clamp(1, REPLICAS_MAX) as u32;
+        let (replicas, knows_account) = (replicas.unwrap_or_else(near), accounts.number_of(&account).is_some());
+        let mut post = |letter: Letter<'_>, payload: &[u8]| {
+            context.out.post(&Letter { payload_bytes: payload.len(), ..letter }, |out| out.extend_from_slice(payload));
+        };
+        let verdict = Verdict { has_jetstream: granted.is_some(), replicas, knows_account };
+        post(Letter::to(passed.account, passed.reply), &verdict.encode_to_vec());
+        // The link asks for the same, and so hears of a refusal. But the API may be out of its reach.
+        if let Some(account) = granted.filter(|_| stream.is_none() && self.membership.mode == Mode::Clustered) {
+            let call = format!("$JS.API.STREAM.CREATE.{STREAM}");
+            let request = Letter { reply: UNHEARD, ..Letter::request(account, call.as_bytes()) };
+            post(request, stream::config(replicas.into()).to_string().as_bytes());
+        }
+    }
+
+    /// A volume may be new or restored. One that is to take over from nats-server knows that it has no store.
+    fn knows_stores(&self) -> bool {
+        self.membership.mode == Mode::Standalone
+            || self.replicas.has_been_current()
+            || self.replicas.confirmation == Confirmation::TimedOut && self.succession.needs_cluster()
     }
 
     /// It is not if a majority of its servers can be reached, and none of them has JetStream for its account.

@@ -160,6 +160,10 @@ impl Entry {
         Self { then, ..self }
     }
 
+    fn is_completion(&self) -> bool {
+        matches!(self.operation.action, Some(Action::Completed(_)))
+    }
+
     fn is_publish(&self) -> bool {
         self.is_local || matches!(self.operation.action, Some(Action::Publish(_)))
     }
@@ -335,7 +339,8 @@ impl Local {
         entry.operation.session = client.session.map_or(0, |session| session.number);
         let (backlog, is_publish) = (&mut client.backlog, entry.is_publish());
         let is_prompt = entry.is_local && backlog.publishes == 0;
-        (backlog.entries, backlog.bytes) = (backlog.entries + 1, backlog.bytes + entry.bytes);
+        backlog.bytes += entry.bytes;
+        backlog.completions += usize::from(entry.is_completion());
         backlog.publishes += usize::from(is_publish);
         // A client with a clean session is not held up by the fetches and discards that wait for a majority.
         let is_too_much = backlog.bytes > CLIENT_BYTES_MAX || link.bytes > LINK_BYTES_MAX && is_publish && !is_prompt;
@@ -356,7 +361,8 @@ impl Local {
         let is_there = self.has(entry.slot, entry.operation.cid);
         let Some(client) = self.mqtt.clients.get_mut(&entry.slot).filter(|_| is_there) else { return false };
         let backlog = &mut client.backlog;
-        (backlog.entries, backlog.bytes) = (backlog.entries - 1, backlog.bytes - entry.bytes);
+        backlog.bytes -= entry.bytes;
+        backlog.completions -= usize::from(entry.is_completion());
         backlog.publishes -= usize::from(entry.is_publish());
         if backlog.bytes <= CLIENT_BYTES_MAX / 2 && std::mem::take(&mut backlog.is_suspended) {
             self.resume(entry.slot, Stop::Service);

@@ -22,7 +22,7 @@ use crate::auth::AccountNo;
 use crate::config::listeners::mqtt::Keeper;
 use crate::shard::io::Io;
 use crate::wire::errors::CloseReason;
-use crate::wire::mqtt::link::{STREAM, STREAM_MARK, Verdict, lookup_subject};
+use crate::wire::mqtt::link::{Question, STREAM, STREAM_MARK, Verdict, lookup_subject};
 use crate::wire::mqtt::{Reason, stream};
 
 const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
@@ -54,7 +54,8 @@ impl MqttHandler<'_> {
     /// Applies what is known without asking. It comes before a link acts, so that the speed of an answer decides nothing.
     pub(super) fn review_presence(&mut self, account: AccountNo) {
         let (config, now) = (&self.shard.config, self.shard.local.now);
-        if config.access.system_account().is_none() || config.mqtt.rules_out_store(&config.access.account(account).name)
+        let facts = config.access.account(account);
+        if config.access.system_account().is_none() || config.mqtt.rules_out_store(&facts.name, facts.storage.is_some())
         {
             return self.give_up_store(account, now);
         }
@@ -77,9 +78,10 @@ impl MqttHandler<'_> {
         };
         // The default account has JetStream without anybody having asked for that, and a nats-server may be meant.
         let is_expected = || {
+            let is_offered = |within: AccountNo| self.shard.router.accounts[within].services.has_jetstream();
             self.shard.config.access.account(account).storage.is_some()
                 && account != AccountNo::DEFAULT
-                && !self.shard.router.accounts[account].services.has_jetstream()
+                && ![account, self.carrier_of(account)].into_iter().any(is_offered)
         };
         has_no_hub && (!settings.is_clustered() || shared.is_cluster_without_streams.load(Relaxed) && !is_expected())
     }
@@ -96,8 +98,9 @@ impl MqttHandler<'_> {
         if has_jetstream && facts.storage.is_some() {
             return self.ask_api(io, account, "INFO", b"");
         }
-        let (subject, name) = (lookup_subject(has_jetstream.then_some(&config.info.server_id)), facts.name.clone());
-        let parts = Parts { subject: &subject, reply: &reply, headers: b"", payload: name.as_bytes() };
+        let question = Question { account: facts.name.to_string(), replicas: config.mqtt.replicas.map(u32::from) };
+        let subject = lookup_subject(has_jetstream.then_some(&config.info.server_id));
+        let parts = Parts { subject: &subject, reply: &reply, headers: b"", payload: &question.encode_to_vec() };
         self.send_for_link(io, self.carrier_of(account), parts);
     }
 
@@ -105,12 +108,11 @@ impl MqttHandler<'_> {
         let (link, access) = (self.shard.local.mqtt.link(account), &self.shard.config.access);
         let Some(verdict) = Verdict::decode(bytes).ok().filter(|_| link.clock.waits_since.is_some()) else { return };
         let facts = access.account(account);
-        // A JWT is the same everywhere, but the server that answers may be yet to load it.
-        let is_granted = facts.storage.is_some() && access.token(&facts.name).is_some();
+        let is_early = !verdict.knows_account && facts.storage.is_some() && access.token(&facts.name).is_some();
         if verdict.has_jetstream {
             link.lookup.replicas = verdict.replicas;
             self.ask_api(io, account, "INFO", b"");
-        } else if !is_granted {
+        } else if !is_early {
             self.give_up_store(account, self.shard.local.now + ABSENCE_NS);
         }
     }

@@ -134,8 +134,9 @@ struct Session {
 /// What a client has waiting in its link.
 #[derive(Debug, Default)]
 struct Backlog {
-    entries: usize,
     bytes: usize,
+    /// Of messages of its queue.
+    completions: usize,
     /// Publishes, and acknowledgements that must not overtake those.
     publishes: usize,
     is_suspended: bool,

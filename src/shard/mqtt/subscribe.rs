@@ -83,7 +83,8 @@ impl MqttHandler<'_> {
         for filter in filters {
             let Err(reason) = self.add_filter(slot, filter) else { continue };
             // The session would get its share of a group without the subscription that lets it have those messages.
-            if reason != Reason::NotAuthorized && Patterns::of(&filter.text).is_some_and(|it| it.queue.is_some()) {
+            let is_shared = Patterns::of(&filter.text).is_some_and(|it| it.queue.is_some());
+            if is_shared && filter.qos > 0 && reason != Reason::NotAuthorized {
                 let text = format!("the session's filter '{}' exceeds the limits of this connection", filter.text);
                 return self.fail_client(slot, &Fault(Reason::QuotaExceeded, text));
             }

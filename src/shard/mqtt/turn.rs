@@ -282,7 +282,7 @@ impl Local {
         let mut attachments = Vec::new();
         for (cid, slot) in self.mqtt.link(account).by_cid.clone() {
             let client = self.mqtt.client(slot);
-            let open_max = (client.window.len() + client.backlog.entries) as u64;
+            let open_max = (client.window.open_of_queue() + client.backlog.completions) as u64;
             attachments.extend(client.session.map(|it| Attachment {
                 cid,
                 session: it.number,

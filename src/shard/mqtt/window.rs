@@ -43,9 +43,10 @@ impl Window {
         packet_id <= self.queue_ids
     }
 
-    /// Those in flight, and those that wait.
-    pub(super) fn len(&self) -> usize {
-        self.in_flight.len() + self.waiting.len()
+    /// The messages of the session's queue that are in flight or wait.
+    pub(super) fn open_of_queue(&self) -> usize {
+        let ids = self.in_flight.keys().chain(self.waiting.iter().map(|it| &it.packet_id));
+        ids.filter(|id| (1..=self.queue_ids).contains(id)).count()
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {

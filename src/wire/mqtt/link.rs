@@ -60,12 +60,22 @@ impl Subjects {
     }
 }
 
-/// Where a link sends the name of its account for a [`Verdict`]: to the JetStream of the server with this id, or to any.
+/// Where a link sends a [`Question`]: to the JetStream of the server with this id, or to any.
 pub(crate) fn lookup_subject(server: Option<&str>) -> Vec<u8> {
     format!("{PREFIX}lookup.{}", server.unwrap_or("any")).into_bytes()
 }
 
-/// What JetStream says of an account whose store does not answer.
+/// About an account whose store does not answer.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Question {
+    #[prost(string, tag = 1)]
+    pub(crate) account: String,
+    /// For a new store, if the configuration has a number.
+    #[prost(uint32, optional, tag = 2)]
+    pub(crate) replicas: Option<u32>,
+}
+
+/// What JetStream says to that.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Verdict {
     /// Otherwise no server keeps sessions for it.
@@ -74,6 +84,9 @@ pub(crate) struct Verdict {
     /// For a new store.
     #[prost(uint32, tag = 2)]
     pub(crate) replicas: u32,
+    /// It may be yet to load its JWT otherwise.
+    #[prost(bool, tag = 3)]
+    pub(crate) knows_account: bool,
 }
 
 /// Names a store or a shared subscription in [headers](super::properties::mark_queued).
