@@ -1,7 +1,7 @@
 //! How a dead letter travels from the leader of its consumer to that of its target, and the headers that it has there.
 //!
 //! It is a request with the original's payload, in the system account if there is one, and is answered like a publish. Clients
-//! can use neither its subject nor its reply subject. The target knows it by the latter, which stays with it while it waits there.
+//! cannot publish to its subject.
 
 use sha2::{Digest, Sha256};
 
@@ -9,7 +9,7 @@ use super::headers::{header_fields, header_value};
 
 /// Before all subjects of this module.
 pub(crate) const PREFIX: &str = "$LEAT.dead.";
-pub(crate) const ANSWERS: &str = "$LEAT.dead.answer.";
+const ANSWERS: &str = "$LEAT.dead.answer.";
 /// Before the names of the headers that tell where a dead letter is from.
 pub(crate) const HEADER_PREFIX: &str = "Leat-Dead-Letter-";
 const SUBJECT: &str = "Leat-Dead-Letter-Subject";

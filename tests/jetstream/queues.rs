@@ -368,7 +368,5 @@ fn nobody_writes_into_a_target_by_the_way_of_dead_letters() {
     let mut forger = JsApi::new(server.requester());
     forger.send_with(&way, "", &forged, "x");
     assert!(String::from_utf8_lossy(&forger.0.fence()).contains("Permissions Violation"));
-    forger.send_with("D", "$LEAT.dead.answer.1.1", &["Nats-Msg-Id: 1"], "x");
-    assert!(String::from_utf8_lossy(&forger.0.fence()).contains("Permissions Violation"));
     assert_eq!(api.messages("D"), 1);
 }

@@ -407,6 +407,8 @@ impl Home {
             made.into_iter().chain(self.scans.take_creations(&mut self.agenda.tasks, of)).map(Waiting::Request);
         for waiting in creations.chain(self.backlogs.take(&mut self.streams, of)).rev() {
             let (source, kept) = match &waiting {
+                // Its mover sends it again. Forwarded, it would pass for a client's.
+                Waiting::Publish(publish) if publish.is_dead_letter => continue,
                 Waiting::Publish(publish) => (publish.mail().source, Kept::of_message(0, &publish.mail())),
                 Waiting::Request(request) if self.forwarding.is_forwarding(of) => {
                     (request.source, Kept::of_claimed_request(request.source, request.request().passed))

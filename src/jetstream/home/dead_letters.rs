@@ -79,7 +79,10 @@ impl Home {
             );
         }
         // Users can direct replies and deliveries to any subject. One that comes during a handover is sent again.
+        // Without a system account, so could the clients of a nats-server behind a route.
+        let is_of_leat = mail.source.purpose_in_cluster().is_some() || context.server.system_account.is_some();
         let is_taken = mail.source.may_request()
+            && is_of_leat
             && self.streams.dead_letter_targets.get(&of).is_some_and(|it| it.pattern == mail.subject)
             && !self.streams[of].intake.has_yielded;
         if let Some(subject) = wire::original_subject(mail.headers).filter(|_| is_taken) {

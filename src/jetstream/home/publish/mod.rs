@@ -26,22 +26,19 @@ use super::backlog::Waiting;
 use super::notes::Notes;
 use super::positions::Positions;
 use super::table::Streams;
-use super::{Agenda, Context, Home, StreamEntry};
+use super::{Agenda, COPIES, Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::subject::has_wildcard;
 use crate::base::work::WorkMeter;
-use crate::jetstream::Server;
 use crate::jetstream::api::answers::publish_failure;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupHeader, Ttl};
-use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::crossing::fast_batch_reply;
 use crate::shard::service::{Backpressure, Offer, ServiceMessage, Source, StreamOutcome};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
-use crate::wire::dead_letters;
 use crate::wire::headers::header_value;
 
 /// What a trace says of a message whose id is known.
@@ -84,6 +81,7 @@ pub(super) struct WaitingPublish {
     subject_bytes: usize,
     reply_bytes: usize,
     header_bytes: usize,
+    pub(super) is_dead_letter: bool,
 }
 
 /// A publish.
@@ -95,6 +93,8 @@ pub(super) struct Publish<'a> {
     reply: &'a [u8],
     headers: &'a [u8],
     payload: &'a [u8],
+    /// It has come to the stream's subscription for those, and not to one of its subjects.
+    is_dead_letter: bool,
 }
 
 /// It depends on what has to be read first.
@@ -135,16 +135,11 @@ impl Altered {
 impl<'a> From<&ServiceMessage<'a>> for Publish<'a> {
     fn from(mail: &ServiceMessage<'a>) -> Self {
         let ServiceMessage { account, source, subject, reply, headers, payload, .. } = *mail;
-        Self { account, source, subject, reply, headers, payload }
+        Self { account, source, subject, reply, headers, payload, is_dead_letter: mail.tag & COPIES != 0 }
     }
 }
 
 impl Publish<'_> {
-    fn is_dead_letter(&self, server: &Server) -> bool {
-        server.system_account.is_none_or(|system| system == self.account)
-            && without_prefix(self.reply).starts_with(dead_letters::ANSWERS.as_bytes())
-    }
-
     /// Whether it may have a wildcard to look for, or complete a batch that has.
     pub(super) fn may_scan(&self) -> bool {
         let names = ["Nats-Expected-Last-Subject-Sequence-Subject", "Nats-Batch-Commit"];
@@ -154,10 +149,10 @@ impl Publish<'_> {
 
 impl WaitingPublish {
     pub(super) fn new(publish: &Publish<'_>) -> Self {
-        let Publish { account, source, subject, reply, headers, payload } = *publish;
+        let Publish { account, source, subject, reply, headers, payload, is_dead_letter } = *publish;
         let text = [subject, reply, headers, payload].concat().into();
         let (subject_bytes, reply_bytes, header_bytes) = (subject.len(), reply.len(), headers.len());
-        Self { account, source, text, subject_bytes, reply_bytes, header_bytes }
+        Self { account, source, text, subject_bytes, reply_bytes, header_bytes, is_dead_letter }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -170,7 +165,7 @@ impl WaitingPublish {
 
     /// The same as it came to the service.
     pub(super) fn mail(&self) -> ServiceMessage<'_> {
-        let Publish { account, source, subject, reply, headers, payload } = self.publish();
+        let Publish { account, source, subject, reply, headers, payload, .. } = self.publish();
         ServiceMessage {
             account,
             tag: 0,
@@ -190,7 +185,8 @@ impl WaitingPublish {
         let (subject, rest) = self.text.split_at(self.subject_bytes);
         let (reply, rest) = rest.split_at(self.reply_bytes);
         let (headers, payload) = rest.split_at(self.header_bytes);
-        Publish { account: self.account, source: self.source, subject, reply, headers, payload }
+        let Self { account, source, is_dead_letter, .. } = *self;
+        Publish { account, source, subject, reply, headers, payload, is_dead_letter }
     }
 }
 
@@ -340,7 +336,7 @@ impl Writer<'_> {
         // Who repeats a compare-and-set after a failover has outdated its expectation.
         message.checks.is_replicated = entry.config.replicas() > 1;
         let mut origin = Origin::Client;
-        if message.id.is_some() && publish.is_dead_letter(context.server) {
+        if publish.is_dead_letter {
             (message.id, origin) = (said.id.map(hash_of_letter), Origin::DeadLetter);
         }
         let admitted = match self.append(context, of, Messages::One(&message), origin) {
