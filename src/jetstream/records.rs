@@ -55,6 +55,9 @@ pub(crate) struct Recorded {
     /// In a cluster: that of the last [barrier](super::update_barriers) that it has passed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) barrier_token: Option<u64>,
+    /// When its only server has found that its store lacks it, and has begun it empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) remade: Option<Time>,
 }
 
 /// The same, read.
@@ -74,6 +77,7 @@ pub(crate) struct KnownStream {
     pub(crate) revision: Option<u64>,
     pub(crate) earlier_ttls: Option<RangeInclusive<u64>>,
     pub(crate) barrier_token: Option<u64>,
+    pub(crate) remade: Option<Time>,
     /// It is a channel of NATS Streaming, see [`super::channels`].
     #[serde(skip)]
     pub(crate) is_channel: bool,

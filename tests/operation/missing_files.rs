@@ -98,6 +98,24 @@ fn a_lost_end_outlasts_later_writes_and_is_accepted_once() {
 }
 
 #[test]
+fn a_file_that_was_copied_while_it_was_written_is_a_loss_and_a_larger_one_counts_again() {
+    let (config, mut server, store) = stopped(libc::SIGTERM);
+    let file = file_with(&store, "the middle");
+    let mut content = fs::read(&file).unwrap();
+    content[300_000..].fill(0);
+    fs::write(&file, content).unwrap();
+    server.restart_same_port();
+    assert!(health(&server).contains("affected: stream '$G > BUSY';"));
+    config.rewrite(&TEXT.replace("leat {", "leat { accept_loss: true,"));
+    server.restart_same_port();
+    server.kill();
+    config.rewrite(TEXT);
+    fs::remove_file(&file).unwrap();
+    server.restart_same_port();
+    assert!(health(&server).contains("are missing"));
+}
+
+#[test]
 fn an_empty_log_is_a_loss() {
     let (_config, mut server, store) = stopped(libc::SIGTERM);
     fs::remove_dir_all(store.join("log-000")).and_then(|()| fs::create_dir(store.join("log-000"))).unwrap();

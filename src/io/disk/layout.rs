@@ -31,7 +31,7 @@ pub(crate) const IMPORTED: &str = "store.import";
 pub(crate) const OWNER: &str = "owner";
 /// The note of the newest segment of a log.
 pub(crate) const NOTE: &str = "newest";
-/// What a log has lost with its files.
+/// What a log has lost with its files. It is empty if the directory was.
 pub(crate) const LOSSES: &str = "losses.json";
 /// How the name of an index ends.
 const INDEX: &str = ".index";

@@ -139,11 +139,13 @@ impl Home {
         let Assignment { ref account, ref config, created, number, ref servers, origin, .. } = *assignment;
         // Replicas all begin alike. A single one must not pass for an interrupted restore at the next start.
         let is_restoring = origin == Origin::Restoring || origin == Origin::Restored && assignment.has_group();
-        let recorded = Recorded { number: Some(number), is_restoring, ..Recorded::default() };
-        let record = StreamRecord { account, created, config, recorded };
         let engine = if is_restoring { while_restoring(config) } else { config.engine(None) };
         let is_only_server = servers[..] == [ServerId::of(&context.server.name)];
-        if is_only_server && birth != Birth::Fresh && !engine.is_memory() && !is_restoring {
+        let is_lost = is_only_server && birth != Birth::Fresh && !engine.is_memory() && !is_restoring;
+        let remade = is_lost.then(|| context.now.time());
+        let recorded = Recorded { number: Some(number), is_restoring, remade, ..Recorded::default() };
+        let record = StreamRecord { account, created, config, recorded };
+        if is_lost {
             tracing::warn!(
                 "JetStream stream '{account} > {}' has no other replica and is not in this store, so it starts empty; \
                  if it had messages or consumers, restore it from a backup",

@@ -142,6 +142,7 @@ impl StreamEntry {
             number: known.number,
             revision: known.revision,
             barrier_token: known.barrier_token,
+            remade: known.remade,
             earlier_ttls: known.earlier_ttls,
         };
         entry

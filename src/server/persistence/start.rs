@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::losses::{Findings, Losses};
 use super::outlet::{VERIFY, stream_name};
 use super::service::Persistence;
-use crate::base::clock::{Clock, Time};
+use crate::base::clock::Clock;
 use crate::config::streaming::StoreType;
 use crate::config::{self, Secret};
 use crate::host::{self, Problem, predecessor};
@@ -18,7 +18,7 @@ use crate::io::disk::encryption::Keys;
 use crate::io::disk::in_place::Overwrites;
 use crate::io::disk::layout::IMPORTED;
 use crate::io::disk::log_directory::{LogDirectory, LogReader};
-use crate::io::disk::store_directory::{Oddity, StoreDirectory, Unusable};
+use crate::io::disk::store_directory::{StoreDirectory, Unusable};
 use crate::io::driver::ServicePlan;
 use crate::jetstream;
 use crate::shard::service::Service;
@@ -329,12 +329,12 @@ fn in_memory(of_store: store::Options, shards: u16) -> Result<Vec<(LogId, Store)
 fn open_losses(label: &str, now: &Clock, directory: &StoreDirectory, logs: &[Opened], accepts: bool) -> Vec<Losses> {
     let is_clustered = logs.iter().any(|Opened { store, .. }| store.streams().any(|of| store.replica(of).is_some()));
     let open = |(Opened { store, report }, place): (&Opened, &LogDirectory)| {
-        let was_empty = directory.oddities().contains(&Oddity::Emptied(place.path().to_owned()));
-        let now = now.time().max(store.latest_time().map_or(Time::MIN, |time| time + 1));
-        let found = Findings { directory: place.path(), store, repairs: &report.repairs, was_empty, now };
+        let found = Findings { directory: place.path(), store, repairs: &report.repairs, now: now.time() };
         Losses::open(label, &found, is_clustered, accepts)
     };
-    logs.iter().zip(directory.logs()).map(open).collect()
+    let mut all = Vec::from_iter(logs.iter().zip(directory.logs()).map(open));
+    Losses::share(&mut all);
+    all
 }
 
 /// The logs of a store, opened side by side.

@@ -134,6 +134,7 @@ impl Store {
         let is_given_up =
             |no| !opened.log.is_replayed(no) && opened.log.segments().any(|it| it.segment == no && it.live == 0);
         report.repairs.retain(|repair| !matches!(repair, Repair::DamagedHead { segment, .. } if is_given_up(*segment)));
+        report.repairs.extend(recovered.unfinished.into_iter().filter(|(no, _)| !is_given_up(*no)).map(|(_, it)| it));
         report.repairs.extend(opened.missing_segments(&report.repairs));
         if report.repairs.iter().any(|repair| matches!(repair, Repair::MissingSegments { .. })) {
             opened.log.expect_files_back(&recovered.empty);

@@ -24,7 +24,9 @@ use self::unlocking::Unlocked;
 use crate::host::predecessor::{UNTIL_DRAINED, tried_while};
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::identity::{self, Identity, IdentityError, IdentityFile, Lock, Named, Use};
-use crate::io::disk::layout::{self, IDENTITY, IMPORTED, KEY, LOCK, NOTE, OWNER, directory_of, log_named, slot_named};
+use crate::io::disk::layout::{
+    self, IDENTITY, IMPORTED, KEY, LOCK, LOSSES, NOTE, OWNER, directory_of, log_named, slot_named,
+};
 use crate::io::disk::log_directory::LogDirectory;
 use crate::io::disk::regular_file;
 use crate::io::disk::regular_file::flush_directory;
@@ -255,8 +257,14 @@ impl StoreDirectory {
         let named = Named { is_encrypted: unlocked.is_some(), ..named };
         for (directory, told) in &copies {
             if matches!(told, IdentityFile::Damaged | IdentityFile::Missing) {
+                let is_emptied = *told == IdentityFile::Missing && !was_used(directory)?;
+                if is_emptied {
+                    // It comes first: with its identity, the log looks like one that has never been written.
+                    regular_file::replace(directory, LOSSES, b"")
+                        .map_err(|error| Unusable::Io(directory.clone(), error))?;
+                }
                 Identity::new(named).write(directory)?;
-                oddities.push(if *told == IdentityFile::Missing && !was_used(directory)? {
+                oddities.push(if is_emptied {
                     Oddity::Emptied(directory.clone())
                 } else {
                     Oddity::Rewritten(directory.join(IDENTITY))

@@ -23,6 +23,7 @@ pub(crate) mod scan;
 pub(crate) mod scan_tests;
 pub mod survey;
 mod torn;
+mod unfinished;
 
 use std::collections::BTreeMap;
 
@@ -141,6 +142,8 @@ pub(crate) struct Recovered {
     pub(crate) suspects: Suspects,
     /// Files with nothing in them, but for that of a missing newest segment.
     pub(crate) empty: Vec<Slot>,
+    /// Segments before the checkpoint whose last batches are not there. That is damage if they are still needed.
+    pub(crate) unfinished: Vec<(SegmentNo, Repair)>,
     /// Batches that were walked.
     pub(crate) batches: u64,
     /// The latest time at which one of them was written.
@@ -200,7 +203,7 @@ pub(crate) fn recover<F: Files, V: Visitor>(
         opening.fill(&mut table, None);
         let log = Log::begin(id, store, options, table, opening.noted());
         let Opening { repairs, suspects, .. } = opening;
-        return Ok(Recovered { log, repairs, suspects, empty, batches: 0, written_at: None });
+        return Ok(Recovered { log, repairs, suspects, empty, unfinished: Vec::new(), batches: 0, written_at: None });
     };
     let (content, checkpoints) = opening.restore(&end, visitor).unzip();
     opening.drop_recycled(content.as_ref(), checkpoints.as_ref());
@@ -215,6 +218,7 @@ pub(crate) fn recover<F: Files, V: Visitor>(
     }
     opening.flush(&end)?;
     opening.fill(&mut table, Some(&end));
+    let unfinished = content.as_ref().map(|content| opening.unfinished(content)).unwrap_or_default();
     let erase = content.iter().flat_map(|content| &content.erase).copied();
     table.erase_again(erase.chain(walked.erase));
     let known = content.iter().flat_map(|content| &content.segments).copied();
@@ -234,7 +238,7 @@ pub(crate) fn recover<F: Files, V: Visitor>(
     log.checkpoints = Checkpoints::recovered(checkpoints, walked.bytes);
     log.next_stream_id = next_stream_id;
     let Opening { repairs, suspects, batches, written_at, .. } = opening;
-    Ok(Recovered { log, repairs, suspects, empty, batches, written_at })
+    Ok(Recovered { log, repairs, suspects, empty, unfinished, batches, written_at })
 }
 
 impl<'a, F: Files> Opening<'a, F> {
