@@ -4,8 +4,8 @@
 export CARGO_TERM_COLOR=never RUST_BACKTRACE="${RUST_BACKTRACE:-1}"
 # The allocator of rustc takes huge pages then, which saves most of its page faults.
 export MALLOC_CONF=thp:always,metadata_thp:always
-# Where .ci/run unpacks it.
-export PATH=$PATH:$PWD/target/prometheus/usr/bin
+# Where .ci/run puts them.
+export PATH=$PATH:$PWD/target/prometheus/usr/bin:$PWD/target/minio/bin
 # The checks judge this build of this broker.
 unset LEAT_TEST_PEER LEAT_TEST_STREAMING_PEER LEAT_TEST_BINARY LEAT_TEST_REPLICAS LEAT_SIM_SEEDS
 # The simulator's tests take the same seeds each time, so that none fails by luck.

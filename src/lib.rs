@@ -42,11 +42,12 @@
 //! | [`io`] | a shard's sockets and files, and the loop that drives it | [`io::poller`], [`io::disk`], [`io::net`] |
 //! | [`streaming`] | NATS Streaming, on the stores of a shard | |
 //! | [`jetstream`] | JetStream, likewise | |
+//! | [`backup`] | continuous backup to a directory or to S3, and reading it back | |
 //! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes; the NATS client | |
 //! | [`resolver`] | finds and keeps the JWTs of accounts | |
 //! | [`monitor`] | the HTTP endpoints and the system account, made of the values that shards report | |
 //! | [`server`] | shards on their threads, the service inside them; start, signals, drain, reload | [`server::persistence`], [`server::control`] |
-//! | [`cli`] | from arguments to exit code; `leat store`; `leat migrate`; `leat redrive`; the manual | [`cli::manual`], [`cli::store_tool`], [`cli::launch`] |
+//! | [`cli`] | from arguments to exit code; `leat store`; `leat migrate`; `leat redrive`; `leat backup` and `leat restore`; the manual | [`cli::manual`], [`cli::store_tool`], [`cli::launch`] |
 //! | [`verify`] | histories of what clients saw, and the checks that `leat-bench verify` and the simulator apply to them | |
 //! | `sim` | simulated clocks, sockets, networks and disks, under which tests run shards and stores | |
 //!
@@ -83,7 +84,7 @@
 //! stall gate as a client's. Leats that replicate streams also have *links* ([`shard::peers`]), over which their
 //! services exchange frames, core to core.
 //!
-//! **Other threads.** Control, signals, monitoring, the system account, auth callouts and log output each have a thread.
+//! **Other threads.** Control, signals, monitoring, the system account, auth callouts, the backup and log output each have a thread.
 //! They exchange orders and plain values with the shards, and no message waits for them.
 //!
 //! # Where to read on
@@ -113,6 +114,8 @@
 //!
 //! | In the code | Means |
 //! |---|---|
+//! | archive | the directory or bucket of the continuous backup; in JetStream also the data of a snapshot |
+//! | point | one stream at one moment, in that backup |
 //! | home | the streams of one log |
 //! | neighbour | a route, gateway or leafnode connection |
 //! | peer | a server with which this one replicates streams |
@@ -131,6 +134,7 @@
 extern crate leat_test_attribute;
 
 pub mod auth;
+mod backup;
 pub mod base;
 pub mod cli;
 pub mod config;

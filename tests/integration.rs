@@ -5,6 +5,7 @@
 extern crate leat_test_attribute;
 
 mod access;
+mod backup;
 mod clients;
 mod cluster;
 mod harness;

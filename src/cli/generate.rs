@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, CommandFactory as _, Parser, ValueHint};
 use clap_complete::Shell;
 
 use super::flags::{self, Effect, Flag};
-use super::{CliError, Command, check, help, manual, migrate, redrive, store};
+use super::{CliError, Command, backup, check, help, manual, migrate, redrive, store};
 use crate::base::version::VERSION;
 
 /// The word that asks for it.
@@ -74,6 +74,8 @@ fn describe() -> clap::Command {
         .subcommand(store::Arguments::command().name(store::WORD))
         .subcommand(migrate::Arguments::command().name(migrate::WORD))
         .subcommand(redrive::Arguments::command().name(redrive::WORD))
+        .subcommand(backup::Arguments::command().name(backup::WORD))
+        .subcommand(backup::RestoreArguments::command().name(backup::RESTORE_WORD))
         .subcommand(clap::Command::new("manual").about("Prints a page of the manual for operators").arg(page))
         .subcommand(Product::command().name(WORD))
 }

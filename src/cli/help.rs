@@ -97,6 +97,8 @@ pub(super) const USAGE: &str = "leat [options]
        leat store <command> (see leat store --help)
        leat migrate <step> (see leat migrate --help)
        leat redrive <command> (see leat redrive --help)
+       leat backup <command> (see leat backup --help)
+       leat restore <archive> (see leat restore --help)
        leat manual [page]
        leat generate <command> (see leat generate --help)";
 

@@ -28,6 +28,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(Command::Generate(product)) => exit_code(product.make()),
         Ok(Command::Migrate(arguments)) => exit_code(cli::migrate::run(&arguments)),
         Ok(Command::Redrive(arguments)) => exit_code(cli::redrive::run(&arguments)),
+        Ok(Command::Backup(arguments)) => exit_code(cli::backup::run(&arguments)),
+        Ok(Command::Restore(arguments)) => exit_code(cli::backup::restore(&arguments)),
         Ok(Command::Help(text)) => {
             // The reader may be `head`, and gone.
             let _ = writeln!(std::io::stdout(), "{}", text.trim_end());

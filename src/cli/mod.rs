@@ -1,7 +1,8 @@
 //! The executable: its command line, and the commands beside serving.
 //!
 //! [`launch`] goes from arguments to exit code. [`store_tool`] is `leat store`, [`migrate`] is `leat migrate`,
-//! [`redrive`] is `leat redrive`, [`check`] is `leat check`, [`generate`] is `leat generate`, and [`manual`] has the pages
+//! [`redrive`] is `leat redrive`, [`backup`] is `leat backup` and `leat restore`,
+//! [`check`] is `leat check`, [`generate`] is `leat generate`, and [`manual`] has the pages
 //! for operators.
 //!
 //! [`parse()`] makes a [`Command`] of the arguments. It owns the table of flags, most of which come from the tables of
@@ -10,6 +11,7 @@
 //! at. (The signal command lives in [`signal`] and is run by `main`.)
 
 mod arguments;
+mod backup;
 mod check;
 mod converted;
 mod flags;
@@ -65,6 +67,10 @@ pub(crate) enum Command {
     Migrate(Box<migrate::Arguments>),
     /// List dead letters, or send them back.
     Redrive(Box<redrive::Arguments>),
+    /// Have a backup written now, or look at one.
+    Backup(Box<backup::Arguments>),
+    /// Bring streams back from one.
+    Restore(Box<backup::RestoreArguments>),
     /// Print this and exit with success.
     Help(String),
 }

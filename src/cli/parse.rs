@@ -6,7 +6,7 @@ use std::path::Path;
 use super::arguments::{Arguments, FlagValue, last_value};
 use super::flags::{self, Action, Effect};
 use super::signal::SignalCommand;
-use super::{CliError, Command, check, generate, help, migrate, redrive, store};
+use super::{CliError, Command, backup, check, generate, help, migrate, redrive, store};
 use crate::cli::manual;
 use crate::config::grammar::System;
 use crate::config::{self, Loaded, LogFormat, Options, SecretOrigin, values};
@@ -22,6 +22,12 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
     }
     if args.next_if(|first| first == redrive::WORD).is_some() {
         return redrive::parse(args);
+    }
+    if args.next_if(|first| first == backup::WORD).is_some() {
+        return backup::parse(args);
+    }
+    if args.next_if(|first| first == backup::RESTORE_WORD).is_some() {
+        return backup::parse_restore(args);
     }
     if args.next_if(|first| first == "manual").is_some() {
         return manual_page(args);

@@ -9,6 +9,7 @@
 //! applied. Each block of the file has a module with its types and its table.
 
 pub(crate) mod access;
+pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod compression;
 pub(crate) mod gateway;

@@ -233,6 +233,7 @@ pub struct Recovery {
     pub(crate) drops_set_aside: bool,
     /// The start accepts the loss of the files that the store lacks.
     pub(crate) accepts_loss: bool,
+    pub(crate) backup: Option<super::backup::Options>,
 }
 
 /// Kernel interface by which a shard waits for sockets and uses files.

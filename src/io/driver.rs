@@ -87,6 +87,8 @@ pub(crate) enum Order {
     LeaveNeighbours(Sender<usize>),
     /// Answer a monitoring request.
     Snapshot(Want, Sender<ShardSnapshot>),
+    /// Give the service a task of the backup.
+    Export(Box<dyn std::any::Any + Send>),
     /// Do something for the system account.
     System(crate::shard::system::Task),
     /// Begin to accept connections; until then they wait in the listeners' backlogs.
@@ -431,6 +433,7 @@ impl Driver {
             Order::Opened { place, source, outcome } => go_on(shard, sockets, place, source, outcome)?,
             Order::LoginDecided { slot, cid, decision } => shard.login_decided(slot, cid, decision),
             Order::Snapshot(want, answer) => _ = answer.send(shard.snapshot(sockets, &want)),
+            Order::Export(task) => shard.call_service(sockets, |service, now, _| service.export(now, task)),
             Order::System(task) => shard.do_for_system(sockets, task),
             Order::StartAccepting => {
                 self.has_started_accepting = true;

@@ -85,6 +85,7 @@ use std::sync::Arc;
 
 use accounts::Accounts;
 pub(crate) use home::Outlet;
+pub(crate) use home::mqtt::archive::add_reply;
 pub(crate) use home::mqtt::conversion;
 #[cfg(test)]
 pub(crate) use home::sourcing::copier;

@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::auth::AccessTable;
+use crate::backup::{Backup, Report};
 use crate::base::clock::Moment;
 use crate::config::Options;
 use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
@@ -90,6 +91,8 @@ pub struct Facts {
     pub(crate) certificate_not_after: Option<SystemTime>,
     /// Responses about the certificates of peers.
     pub(crate) ocsp_cache: ocsp::Cache,
+    /// The continuous backup, which may be off.
+    pub(crate) backup: Option<Arc<Backup>>,
     /// Whether clients can connect.
     pub(crate) readiness: Readiness,
     /// Where the files of the store are; `None` if there are none.
@@ -109,6 +112,11 @@ impl Facts {
     /// Whether JetStream runs here, and may be part of a cluster.
     pub(crate) fn has_routed_jetstream(&self) -> bool {
         self.options.jetstream.is_some() && (self.options.cluster.is_some() || self.options.may_replicate())
+    }
+
+    /// `None` while the backup is off.
+    pub(crate) fn backup_report(&self) -> Option<Report> {
+        self.backup.as_ref()?.report()
     }
 
     /// The JetStream domain; empty without one.

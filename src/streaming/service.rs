@@ -87,6 +87,7 @@ macro_rules! context {
     };
 }
 
+mod backups;
 mod clustered;
 
 pub(super) use clustered::Clustered;

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::device::{DUP, Hello, PUBCOMP, PUBREC, PUBREL, QOS1, QOS2, RETAIN, text};
 use super::failover::{self, STREAM};
 use super::{start, start_with};
+use crate::backup::{Archive, SYSTEM, back_up};
 use crate::jetstream::archives::{chunks, entry, entry_with_headers};
 use crate::support::js_api::JsApi;
 use crate::support::{Server, TIMEOUT, wait_until};
@@ -23,8 +24,12 @@ fn await_stored(server: &Server, count: u64) {
     wait_until("the stream has just the messages that are needed", TIMEOUT, || api.messages(STREAM) == count);
 }
 
-/// A backup in which `s` is connected with a will, and has got further with each of three messages; `p` has not released the last.
 fn backup_in_mid_exchange(server: &Server) -> (Value, Vec<Vec<u8>>) {
+    in_mid_exchange(server, || api(server).backup(STREAM))
+}
+
+/// Acts while `s` is connected with a will, and has got further with each of three messages; `p` has not released the last.
+fn in_mid_exchange<T>(server: &Server, act: impl FnOnce() -> T) -> T {
     let mut subscriber = Hello { will: Some((b"", "a/will", "gone")), ..Hello::persistent("s") }.connect(server);
     subscriber.subscribe("a/+", 2);
     let mut publisher = Hello::persistent("p").connect(server);
@@ -39,7 +44,7 @@ fn backup_in_mid_exchange(server: &Server) -> (Value, Vec<Vec<u8>>) {
     }
     subscriber.ack(PUBCOMP, 1);
     await_stored(server, 3);
-    api(server).backup(STREAM)
+    act()
 }
 
 fn finish_exchanges(server: &Server) {
@@ -68,6 +73,15 @@ fn sessions_go_on_in_another_server_also_after_its_kill() {
     let (request, chunks) = backup_in_mid_exchange(&former);
     api(&server).restore(STREAM, &request, &chunks);
     server.restart_same_port();
+    finish_exchanges(&server);
+}
+
+#[test]
+fn sessions_come_back_from_the_continuous_backup() {
+    let archive = Archive::directory();
+    let ((_config, former), (_other, server)) = (start_with("", &format!("{SYSTEM}{}", archive.block(""))), start());
+    in_mid_exchange(&former, || back_up(&former));
+    archive.run(&format!("restore --server {}", server.url()), 0);
     finish_exchanges(&server);
 }
 

@@ -61,6 +61,7 @@ fn manual_pages_have_every_flag_and_command() {
     assert!(page("leat-check").contains("Exit codes") && page("leat-migrate").contains("--max-pause"));
     assert!(page("leat-store-dump").contains("--from"));
     assert!(page("leat-redrive-send").contains("--keep"));
+    assert!(page("leat-backup-now").contains("--full") && page("leat-restore").contains("--replicas"));
 }
 
 #[test]

@@ -76,7 +76,9 @@ fn named_in(text: &str) -> BTreeSet<&str> {
 #[test]
 fn prometheus_watches_a_cluster() {
     skip_on_peer("/metrics");
-    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let archive = tempfile::tempdir().unwrap();
+    let backup = format!("\nleat {{ backup {{ url: {:?} }} }}", archive.path());
+    let mut cluster = Cluster::start_with(&[1, 1, 1], |_, settings| settings.top += &backup);
     let prometheus = Prometheus::start(&[0, 1, 2].map(|number| cluster[number].monitor_addr()));
     promtool(&["check", "rules", "--lint-fatal", RULES_PATH], "");
     let mut caller = cluster.caller(0);

@@ -16,6 +16,7 @@ pub(super) fn path_of(name: &str) -> PathBuf {
     let folders = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&folders).map(|folder| folder.join(name)).find(|file| file.is_file()).unwrap_or_else(|| {
         let package = match name {
+            "minio" => "minio-server of conda-forge",
             "mosquitto_pub" | "mosquitto_sub" => "mosquitto-clients",
             "nm" => "binutils",
             "node" => "nodejs",

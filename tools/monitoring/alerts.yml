@@ -131,6 +131,18 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Jobs of consumer {{ $labels.consumer }} of {{ $labels.stream }} have failed; `leat redrive list` shows them"
+      - alert: LeatBackupFails
+        expr: leat_backup_failing == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its backup; its log and /healthz say why"
+      - alert: LeatBackupBehind
+        expr: leat_backup_lag_seconds > 2 * leat_backup_interval_seconds + 300
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.instance }} lacks the last {{ $value | humanizeDuration }}"
       - alert: LeatCertificateExpires
         expr: leat_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -10,7 +10,8 @@ macro_rules! pages {
     ($($section:literal { $($(#[doc = $topic:literal])+ $name:ident)* })*) => {
         $($(
             // The first definition of a link counts: here that is the module, in the repository the file.
-            #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n\
+            #[doc = "[backup]: crate::cli::manual::backup\n\
+                     [cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n\
                      [configuration]: crate::cli::manual::configuration\n[failover]: crate::cli::manual::failover\n\
                      [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n\
                      [leafnodes]: crate::cli::manual::leafnodes\n[logins]: crate::cli::manual::logins\n\
@@ -51,7 +52,7 @@ pages! {
     "Start" {
         /// a first stream, consumer and key-value bucket
         start
-        /// guarantees and settings of streams and consumers; backups
+        /// guarantees and settings of streams and consumers
         jetstream
         /// several servers that serve the same clients
         cluster
@@ -73,6 +74,8 @@ pages! {
         scaling
         /// installing a new version of Leat, and downgrading
         upgrading
+        /// continuous backup to a directory or S3, and restoring from it
+        backup
         /// what to do when a disk, a server or a majority is lost
         recovery
         /// coming from a stopped nats-server or nats-streaming-server, and going back

@@ -131,6 +131,7 @@ fn flags_exist() {
     let mut count = 0;
     for Document { path, text } in for_operators() {
         let has_flag = |name: &str| match path.file_stem().and_then(|page| page.to_str()) {
+            Some("backup") => ["backup list", "restore"].iter().any(|command| help_has(command, name)),
             Some("migrate") => help_has("migrate", name),
             Some("queues") => help_has("redrive send", name),
             _ => cli::has_flag(name),
@@ -165,6 +166,7 @@ fn commands_are_understood() {
                     "what is to be done with a store?",
                     "were not provided:\n  <STEP>",
                     "list or send?",
+                    "now, list or verify?",
                 ];
                 assert!(names.iter().any(|name| error.reason.contains(name)), "{}: {line}: {error}", path.display());
             }

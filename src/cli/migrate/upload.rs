@@ -2,47 +2,30 @@
 
 use std::time::Duration;
 
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::remote::api::StoredMessage;
 use crate::cli::remote::client::Client;
 use crate::cli::remote::error::{Cause, Error, Result, retry};
+use crate::cli::remote::restore::{Restore, chunk_bytes};
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, ArchivedConsumer, CONSUMERS, REMOVAL, STATE};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::api::errors::STREAM_NAME_IN_USE;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::feed::Reply;
-use crate::wire::client::OwnedMessage;
 
 /// An archive is sent when it has so many entries or bytes. Each waits for one flush.
 const ENTRIES_MAX: usize = 8192;
 const BYTES_MAX: usize = 4 << 20;
-const CHUNK_BYTES_MAX: usize = 256 << 10;
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
-/// The error code of a restore whose name is taken.
-const RESTORING: u16 = 10130;
 
 /// Changes of a copy that are yet to be sent.
 pub(super) struct Archive {
     writer: ArchiveWriter,
     entries: usize,
     bytes: usize,
-}
-
-/// A restore that Leat has begun.
-pub(super) struct Restore<'a> {
-    target: &'a Client,
-    call: String,
-    subject: String,
-}
-
-#[derive(Deserialize)]
-struct Begun {
-    deliver_subject: String,
 }
 
 impl Archive {
@@ -114,49 +97,6 @@ impl Archive {
     }
 }
 
-impl<'a> Restore<'a> {
-    pub(super) async fn begin(
-        target: &'a Client,
-        name: &str,
-        config: &impl Serialize,
-        limit: Duration,
-    ) -> Result<Self> {
-        let call = format!("STREAM.RESTORE.{name}");
-        match target.call_once::<Begun>(&call, &json!({ "config": config, "state": {} }), limit).await {
-            // A restore that was interrupted keeps the name for some seconds.
-            Err(error) if [STREAM_NAME_IN_USE.err_code, RESTORING].map(Cause::Refused).contains(&error.cause) => {
-                Err(Error::unavailable(error.text))
-            }
-            outcome => Ok(Self { target, call, subject: outcome?.deliver_subject }),
-        }
-    }
-
-    pub(super) async fn send(&self, bytes: &[u8], limit: Duration) -> Result<()> {
-        for chunk in bytes.chunks(chunk_bytes(self.target)) {
-            self.ask(chunk, limit).await?;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn end(self, limit: Duration) -> Result<()> {
-        self.ask(b"", limit).await
-    }
-
-    /// Frees the name at once. If this does not arrive, Leat does so by itself.
-    pub(super) async fn cancel(self) {
-        self.target.publish(&OwnedMessage { subject: self.subject.into(), ..OwnedMessage::default() }).await;
-        let _ = self.target.flush().await;
-    }
-
-    async fn ask(&self, chunk: &[u8], limit: Duration) -> Result<()> {
-        let answer = self.target.request(&self.subject, "", chunk, limit).await?.payload;
-        if answer.is_empty() && !chunk.is_empty() {
-            return Ok(());
-        }
-        self.target.read_answer::<IgnoredAny>(&self.call, &answer).map(drop)
-    }
-}
-
 /// Creates an empty stream. Only a restore can give it the origin's time of creation, by which its copies know it.
 pub(super) async fn create(target: &Client, config: &StreamConfig, created: WireTime) -> Result<()> {
     let mut archive = Archive::new();
@@ -186,8 +126,4 @@ pub(super) async fn end(target: &Client, feed: &str) -> Result<()> {
 async fn ask(target: &Client, feed: &str, offset: usize, chunk: &[u8], limit: Duration) -> Result<Reply> {
     let answer = target.request(&format!("{feed}{offset}"), "", chunk, limit).await?;
     serde_json::from_slice(&answer.payload).map_err(|error| format!("Leat's answer to a chunk: {error}").into())
-}
-
-fn chunk_bytes(target: &Client) -> usize {
-    target.info().max_payload.clamp(1, CHUNK_BYTES_MAX)
 }

@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
 
 use clap::builder::PossibleValuesParser;
 use clap::error::ErrorKind;
@@ -10,12 +9,10 @@ use clap::{Args, Parser, Subcommand};
 
 use super::letter::Letter;
 use crate::base::subject::{is_valid_subscription, matches};
-use crate::cli::remote::error::Result;
-use crate::cli::remote::login::{Endpoint, Files, literal_subject};
+use crate::cli::remote::login::Login;
 use crate::cli::store::help_or_refusal;
 use crate::cli::{CliError, Command};
 use crate::config::jetstream::is_valid_name;
-use crate::config::options::DEFAULT_PORT;
 
 /// The word that asks for it.
 pub(in crate::cli) const WORD: &str = "redrive";
@@ -85,33 +82,7 @@ pub(super) struct Choice {
     reason: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[command(next_help_heading = "Server")]
-pub(super) struct Login {
-    /// Such as user:password@host:4222, token@host or tls://host, several with commas; by default NATS_URL, or 127.0.0.1
-    #[arg(short, long, value_name = "URLS")]
-    server: Option<String>,
-    /// File with a user's JWT and seed, or with the seed of an nkey
-    #[arg(long, value_name = "FILE")]
-    creds: Option<PathBuf>,
-    /// Authorities to trust instead of the system's
-    #[arg(long, value_name = "FILE")]
-    tlsca: Option<PathBuf>,
-    /// Certificate to present
-    #[arg(long, value_name = "FILE", requires = "tlskey")]
-    tlscert: Option<PathBuf>,
-    /// Its private key
-    #[arg(long, value_name = "FILE", requires = "tlscert")]
-    tlskey: Option<PathBuf>,
-    /// Begin with the TLS handshake
-    #[arg(long)]
-    tlsfirst: bool,
-    /// What the subjects for answers begin with
-    #[arg(long, value_name = "PREFIX", default_value = "_INBOX", value_parser = literal_subject)]
-    pub(super) inbox_prefix: String,
-}
-
-const PROGRAM: &str = "leat redrive";
+pub(super) const PROGRAM: &str = "leat redrive";
 
 const EXIT_CODES: &str = "Exit codes:
   0  done as asked
@@ -157,17 +128,6 @@ impl Choice {
             && any(&self.consumer, letter.consumer(), <[u8]>::eq)
             && any(&self.reason, letter.reason(), <[u8]>::eq)
             && any(&self.subject, letter.subject(), matches)
-    }
-}
-
-impl Login {
-    pub(super) fn endpoint(&self) -> Result<Endpoint> {
-        // Unlike arguments, the environment does not show a password to other users.
-        let urls = self.server.clone().or_else(|| std::env::var("NATS_URL").ok().filter(|urls| !urls.is_empty()));
-        let urls = urls.unwrap_or_else(|| format!("127.0.0.1:{DEFAULT_PORT}"));
-        let certificate = self.tlscert.clone().zip(self.tlskey.clone());
-        let files = Files { creds: self.creds.clone(), ca: self.tlsca.clone(), certificate };
-        Endpoint::new(PROGRAM, "the server", &urls, files, self.tlsfirst)
     }
 }
 

@@ -10,13 +10,13 @@ use std::io::{self, BufWriter, Write as _};
 use std::ops::RangeInclusive;
 
 pub(crate) use self::arguments::Arguments;
-use self::arguments::{Action, Choice, Source};
+use self::arguments::{Action, Choice, PROGRAM, Source};
 pub(super) use self::arguments::{WORD, parse};
 use self::letter::Letter;
 use super::remote::api::StreamInfo;
 use super::remote::client::Client;
 use super::remote::error::Result;
-use super::remote::{self, reader::Reader};
+use super::remote::{self, printable, reader::Reader};
 use super::store_tool::describe::count;
 
 /// The chosen dead letters of a stream, in its order.
@@ -36,7 +36,7 @@ struct Letters<'a> {
 pub(super) fn run(Arguments { action }: &Arguments) -> Result<(), String> {
     let (Action::List { source, .. } | Action::Send { source, .. }) = action;
     let outcome = remote::block_on(async {
-        let client = Client::connect(source.login.endpoint()?, &source.login.inbox_prefix).await?;
+        let client = Client::connect(source.login.endpoint(PROGRAM)?, &source.login.inbox_prefix).await?;
         client.check_jetstream().await?;
         let letters = Letters::new(&client, source).await?;
         match *action {
@@ -93,9 +93,4 @@ impl<'a> Letters<'a> {
 fn complain(line: &str) {
     // The command goes on if nobody reads it.
     let _ = writeln!(io::stderr(), "leat: {}", printable(line));
-}
-
-/// A text from a message, without what a terminal would obey.
-fn printable(text: &str) -> String {
-    text.escape_debug().to_string().replace("\\\"", "\"").replace("\\'", "'")
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::Args;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -34,6 +35,43 @@ pub(crate) struct Files {
     pub(crate) ca: Option<PathBuf>,
     /// With its key.
     pub(crate) certificate: Option<(PathBuf, PathBuf)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[command(next_help_heading = "Server")]
+pub(crate) struct Login {
+    /// Such as user:password@host:4222, token@host or tls://host, several with commas; by default NATS_URL, or 127.0.0.1
+    #[arg(short, long, value_name = "URLS")]
+    server: Option<String>,
+    /// File with a user's JWT and seed, or with the seed of an nkey
+    #[arg(long, value_name = "FILE")]
+    creds: Option<PathBuf>,
+    /// Authorities to trust instead of the system's
+    #[arg(long, value_name = "FILE")]
+    tlsca: Option<PathBuf>,
+    /// Certificate to present
+    #[arg(long, value_name = "FILE", requires = "tlskey")]
+    tlscert: Option<PathBuf>,
+    /// Its private key
+    #[arg(long, value_name = "FILE", requires = "tlscert")]
+    tlskey: Option<PathBuf>,
+    /// Begin with the TLS handshake
+    #[arg(long)]
+    tlsfirst: bool,
+    /// What the subjects for answers begin with
+    #[arg(long, value_name = "PREFIX", default_value = "_INBOX", value_parser = literal_subject)]
+    pub(crate) inbox_prefix: String,
+}
+
+impl Login {
+    pub(crate) fn endpoint(&self, program: &'static str) -> Result<Endpoint> {
+        // Unlike arguments, the environment does not show a password to other users.
+        let urls = self.server.clone().or_else(|| std::env::var("NATS_URL").ok().filter(|urls| !urls.is_empty()));
+        let urls = urls.unwrap_or_else(|| format!("127.0.0.1:{DEFAULT_PORT}"));
+        let certificate = self.tlscert.clone().zip(self.tlskey.clone());
+        let files = Files { creds: self.creds.clone(), ca: self.tlsca.clone(), certificate };
+        Endpoint::new(program, "the server", &urls, files, self.tlsfirst)
+    }
 }
 
 impl Endpoint {

@@ -5,6 +5,7 @@ pub(super) mod client;
 pub(super) mod error;
 pub(super) mod login;
 pub(super) mod reader;
+pub(super) mod restore;
 
 use tokio::task::LocalSet;
 
@@ -12,4 +13,9 @@ use tokio::task::LocalSet;
 pub(super) fn block_on(command: impl Future<Output = error::Result<()>>) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|it| it.to_string())?;
     LocalSet::new().block_on(&runtime, command).map_err(|error| error.text)
+}
+
+/// A text from a message, without what a terminal would obey.
+pub(super) fn printable(text: &str) -> String {
+    text.escape_debug().to_string().replace("\\\"", "\"").replace("\\'", "'")
 }

@@ -199,7 +199,7 @@ const KEY_OF_STORE: &str = "LEAT_STORE_KEY";
 
 /// The operator's key of an encrypted store, as the environment has it: under a name of its own, or the one that
 /// nats-streaming-server knows.
-pub(super) fn key_of_environment() -> Option<Secret> {
+pub(in crate::cli) fn key_of_environment() -> Option<Secret> {
     [KEY_OF_STORE, KEY_OF_STREAMING].into_iter().find_map(key_in_environment)
 }
 

@@ -14,5 +14,6 @@ pub(crate) mod reading;
 mod run;
 pub mod verify;
 
-pub(crate) use import::plan_import;
+pub(super) use directory::key_of_environment;
+pub(crate) use import::{ChannelLog, OfflineStore, plan_import};
 pub(crate) use run::run;

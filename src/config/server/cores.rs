@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use crate::config::grammar::Value;
-use crate::config::keys::{Key, compare, read, switch};
+use crate::config::keys::{Key, compare, read, rows, switch};
 use crate::config::queues::Policies;
 use crate::config::rates::Rates;
-use crate::config::{IoMethod, Options, values};
+use crate::config::{IoMethod, Options, backup, values};
 
 pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::other(
@@ -123,6 +123,15 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         prefers_local_members
     )
     .live(),
+    Key::<Options>::block(
+        &["backup"],
+        "Continuous backup of all streams and channels; see `leat manual backup`",
+        |options, item, map, reader| options.recovery.backup = backup::read(item, map, reader),
+        || rows(backup::KEYS),
+    )
+    .compared(compare!(recovery.backup, |_| String::new()))
+    .live()
+    .example(),
     switch!(
         &["drop_set_aside"],
         "false",

@@ -15,7 +15,8 @@ use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::base::subject::OverlapSet;
-use crate::storage::shared::meta;
+use crate::jetstream::service::backups::Inventory;
+use crate::storage::shared::{Identity, meta};
 
 /// Tombstones that wait for servers which are offline.
 const TOMBSTONES_MAX: usize = 50_000;
@@ -178,6 +179,15 @@ pub(super) struct Directory {
 }
 
 impl Directory {
+    pub(super) fn inventory(&self) -> Inventory<'_> {
+        let identity = |((account, name), id): (&StreamName, &u64)| Identity {
+            account: account.clone(),
+            name: name.clone(),
+            id: *id,
+        };
+        ((self.last_number, self.numbers.len()), Box::new(self.numbers.iter().map(identity)))
+    }
+
     /// Replaces or removes the record of a stream, and returns the old one.
     pub(super) fn set_stream(&mut self, number: u64, record: Option<Arc<StreamRecord>>) -> Option<Arc<StreamRecord>> {
         let old = self.streams.remove(&number);

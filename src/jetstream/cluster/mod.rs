@@ -128,6 +128,7 @@ use super::catalog::{Catalog, Command, ReplicaCommand};
 use super::home::{Requester, post};
 use super::records::KnownStream;
 use super::relay::{HandoverNews, Passed, RelayMessage};
+use super::service::backups::Inventory;
 use super::uncommitted::Change;
 use super::{Server, TAGS};
 use crate::base::clock::{Clock, Tick};
@@ -382,6 +383,12 @@ impl Cluster {
 
     pub(super) fn membership(&self) -> &Membership {
         &self.membership
+    }
+
+    /// Its id; and its streams, if this server leads it.
+    pub(super) fn inventory(&self) -> Option<(u32, Option<Inventory<'_>>)> {
+        let knows_all = self.leader.is_some() && !self.succession.is_open(&self.directory, &self.peers);
+        Some((self.peers.cluster?, knows_all.then(|| self.directory.inventory())))
     }
 
     /// At the start, and after each reload.

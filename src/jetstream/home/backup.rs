@@ -21,7 +21,7 @@ use crate::base::subject::is_valid_literal;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::StreamState;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
-use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
+use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
 use crate::jetstream::api::requests::SnapshotRequest;
@@ -189,11 +189,8 @@ impl Home {
             return self.agenda.answers.refuse(context, &requester, &ApiError::snapshot(TOO_MANY));
         }
         let (state, messages) = (entry.state(state), context.store.hold_after(of, 0).expect("the stream has a state"));
-        let (stream, mut config, created) =
-            (entry.config.name.clone(), StreamConfig::clone(&entry.config), entry.shown_created());
-        if self.streams.has_deferred_interest(context, of) {
-            config.retention = RetentionPolicy::Limits;
-        }
+        let (stream, config, created) =
+            (entry.config.name.clone(), self.archived_config(context, of), entry.shown_created());
         self.agenda.answers.answer(context, of, Pending::NONE, &requester, &Begun { config: &config, state: &state });
         advisories::snapshot_begun(context, requester.account, &stream, &state);
         let mut archive = ArchiveWriter::new();

@@ -53,6 +53,7 @@ mod channels;
 mod consumers;
 mod dead_letters;
 mod definitions;
+mod description;
 mod earlier_ttls;
 mod forwarding;
 mod inheritance;

@@ -142,6 +142,7 @@ macro_rules! office {
 }
 
 // Behind the macros, which they use.
+pub(super) mod backups;
 mod handovers;
 mod queued_requests;
 

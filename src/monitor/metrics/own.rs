@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use super::Scrape;
 use super::families::{Column, Families};
 use crate::auth::accounts::load::AccountLoad;
+use crate::backup::Report;
 use crate::base::version::VERSION;
 use crate::jetstream::api::answers::PeerInfo;
 use crate::jetstream::report::{ConsumerSummary, QueueSummary};
@@ -97,12 +98,28 @@ const QUEUE_GAUGES: &[Column<QueueSummary>] = &[
     }),
 ];
 
+const BACKUP_COUNTERS: &[Column<Report>] = &[
+    ("leat_backup_requests", "Requests to the archive, without their pages and retries.", |it| it.requests),
+    ("leat_backup_uploaded_bytes", "Size of the objects that were written.", |it| it.uploaded_bytes),
+    ("leat_backup_failures", "Attempts that have failed.", |it| it.failures),
+];
+
+const BACKUP_GAUGES: &[Column<Report>] = &[
+    ("leat_backup_lag_seconds", "The archive has all that is older.", |it| (it.now - it.covered) / 1_000_000_000),
+    ("leat_backup_interval_seconds", "How often changes are written.", |it| it.interval / 1_000_000_000),
+    ("leat_backup_pending_streams", "Streams with changes that are still to be written.", |it| {
+        it.pending_streams as u64
+    }),
+    ("leat_backup_failing", "1 while a failure has not been made good.", |it| it.failure.is_some().into()),
+];
+
 pub(super) fn encode(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
     server(scrape, out)?;
     cores(&scrape.vitals, out)?;
     connections(scrape, out)?;
     accounts(scrape, out)?;
     logs(&scrape.vitals, out)?;
+    backup(&scrape.vitals, out)?;
     jetstream(&scrape.vitals, out)?;
     streams(scrape, out)
 }
@@ -203,6 +220,12 @@ fn logs(Vitals { shards, .. }: &Vitals, out: &mut Families<'_>) -> fmt::Result {
     let of_each = |value: fn(&LogReport) -> u64| LogReport::all(shards).map(move |it| ([("log", it.id.0)], value(it)));
     LOG_COUNTERS.iter().try_for_each(|(name, help, value)| out.counters(name, help, of_each(*value)))?;
     LOG_GAUGES.iter().try_for_each(|(name, help, value)| out.gauges(name, help, of_each(*value)))
+}
+
+fn backup(vitals: &Vitals, out: &mut Families<'_>) -> fmt::Result {
+    let Some(report) = vitals.facts.backup_report() else { return Ok(()) };
+    BACKUP_COUNTERS.iter().try_for_each(|(name, help, value)| out.counter(name, help, value(&report)))?;
+    BACKUP_GAUGES.iter().try_for_each(|(name, help, value)| out.gauge(name, help, value(&report)))
 }
 
 fn jetstream(vitals: &Vitals, out: &mut Families<'_>) -> fmt::Result {

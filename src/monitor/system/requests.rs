@@ -145,6 +145,7 @@ impl System {
             Service::Profile => Ok(data(&json!({"profile": null, "error": "Leat has no profiles of a Go runtime"}))),
             // Arguments may hold passwords.
             Service::Variables => Ok(data(&json!({"memstats": {"Sys": self.reporter.memory()}, "cmdline": ["leat"]}))),
+            Service::Backup => self.backup(&body),
             Service::User => Ok(self.sender(mail).map_or(Outcome::Silence, |conn| data(&UserDocument::new(&conn)))),
             Service::Reload => self.broker.reload().map(|()| Outcome::Done).map_err(Failure::undone),
             Service::Kick if self.close(vec![cid()?], CloseReason::Kicked) => Ok(Outcome::Done),
@@ -162,6 +163,15 @@ impl System {
             Err(Unmade::NotFound(_)) if matches!(page, Page::Raftz(_)) => Ok(data(&json!({}))),
             made => Ok(Outcome::Data(made?)),
         }
+    }
+
+    /// Has changes written `now`, or in `full`, or only reports. A server without stores has nothing to say.
+    fn backup(&self, body: &Body) -> Result<Outcome, Failure> {
+        let facts = self.reporter.source.facts();
+        let Some(backup) = facts.backup.as_ref().filter(|_| facts.stores) else { return Ok(Outcome::Silence) };
+        let is_set = |name| body.get::<bool>(name).map_err(Failure::unreadable);
+        let report = if is_set("now")? { backup.request(is_set("full")?) } else { backup.report() };
+        report.map(|report| data(&report)).ok_or_else(|| Failure::undone("it has no backup in its configuration"))
     }
 
     fn account_statistics(&self, body: &Body, account: String) -> Result<Outcome, Failure> {

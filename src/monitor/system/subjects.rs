@@ -46,6 +46,7 @@ pub(super) enum Service {
     Health,
     Profile,
     Variables,
+    Backup,
     User,
     Reload,
     Kick,
@@ -68,6 +69,7 @@ const OF_SERVERS: &[(&str, Service)] = &[
     ("EXPVARZ", Service::Variables),
     ("IPQUEUESZ", Service::Page(&options::IPQUEUESZ)),
     ("RAFTZ", Service::Page(&options::RAFTZ)),
+    ("BACKUP", Service::Backup),
 ];
 
 /// What only a server that is named does.

@@ -12,6 +12,7 @@
 //! that hears of one it does not know yet makes room for it. Clients are looked at one by one: each remembers why it is
 //! what it is ([`crate::auth::Basis`]), and nobody has to log in again.
 
+mod backup;
 mod callout;
 mod ft_group;
 pub(crate) mod lame_duck;
@@ -30,6 +31,7 @@ use tokio::sync::watch;
 
 use crate::auth::AccessTable;
 use crate::auth::accounts::trust::AccountTokens;
+use crate::backup::Backup;
 use crate::base::clock::Moment;
 use crate::base::version;
 use crate::config::{Options, host_and_port};
@@ -180,7 +182,9 @@ fn start(
     monitoring_tls.iter().for_each(|tls| server.ocsp.share_staples(&tls.get()));
     let monitoring_at = monitoring.as_ref().map(|found| (found.scheme, found.listens_on.clone()));
     let addresses = client_addresses(&options, &server);
+    let backup = Arc::new(Backup::new(Arc::new(server.monitor())));
     let source = Arc::new(BrokerSource {
+        backup: backup.clone(),
         shared: server.shared.clone(),
         shards: server.monitor(),
         is_connected: server.outer.as_ref().map(Outer::is_connected),
@@ -237,7 +241,8 @@ fn start(
     if options.streaming.is_some() && !role.is_standby() {
         tracing::info!("STREAM: Streaming Server is ready");
     }
-    Ok(Running {
+    let running = Running {
+        backup,
         server,
         role,
         options,
@@ -250,7 +255,9 @@ fn start(
         events,
         urls,
         ports_file,
-    })
+    };
+    running.configure_backup();
+    Ok(running)
 }
 
 fn measure_disk(options: &mut Options) {
@@ -358,6 +365,7 @@ struct Running {
     monitoring_tls: Option<Current>,
     system: SystemThread,
     callouts: CalloutThread,
+    backup: Arc<Backup>,
     reloads: Receiver<ReloadRequest>,
     events: Receiver<ControlEvent>,
     urls: Urls,
@@ -393,6 +401,7 @@ impl Running {
         // Whoever asks for a reload from now on finds nobody there.
         self.reloads = never();
         tracing::info!("Initiating Shutdown...");
+        self.backup.stop();
         self.server.stop_listening();
         self.server.hand_over(HANDOVER_TIME);
         // While the clients here can still hear it.
@@ -418,6 +427,7 @@ impl Running {
                 recv(self.role.takeover()) -> lease => {
                     self.role.stop_waiting();
                     self.take_over(lease.map_err(|error| error.to_string())??, launcher.plan_import)?;
+                    self.configure_backup();
                 }
                 recv(self.reloads) -> request => match request {
                     Ok(ReloadRequest::Configuration(outcome)) => _ = outcome.send(self.reload(launcher)),
@@ -485,6 +495,7 @@ impl InForce {
 
 /// The broker as monitoring sees it.
 struct BrokerSource {
+    backup: Arc<Backup>,
     shared: Arc<ServerState>,
     shards: MonitorHandle,
     /// To the server whose clients NATS Streaming serves, if that is another one.
@@ -529,6 +540,7 @@ impl Source for BrokerSource {
                 Some(is_connected) if !is_connected.load(Ordering::Relaxed) => Readiness::Disconnected,
                 _ => Readiness::Accepting,
             },
+            backup: Some(self.backup.clone()),
             store_dir,
             stores: has_services,
             is_standby,

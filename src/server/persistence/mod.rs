@@ -17,6 +17,7 @@
 //! protocols have published.
 
 mod cache_size;
+mod exports;
 mod losses;
 mod outlet;
 mod replicating;

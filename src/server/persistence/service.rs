@@ -1,8 +1,10 @@
 //! The service in one shard: gives what has arrived to the protocol that it is for, and lets the stores work.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use super::cache_size::CacheSize;
+use super::exports::{Exports, Services};
 use super::losses::Losses;
 use super::outlet;
 use super::replicating::{RELAYED_FRAME, Replicating};
@@ -35,6 +37,7 @@ pub(super) struct Persistence {
     budget: Arc<Budget>,
     streaming: Option<Streaming>,
     jetstream: Option<JetStream>,
+    exports: Exports,
     stops: bool,
 }
 
@@ -169,6 +172,14 @@ impl Service for Persistence {
         self.logs.iter_mut().for_each(|log| log.groups.hand_over_all());
     }
 
+    fn export(&mut self, now: &Clock, task: Box<dyn Any + Send>) {
+        let (jetstream, streaming) = (self.jetstream.as_ref(), self.streaming.as_ref());
+        let task = task.downcast().expect("only the backup sends these");
+        if !self.stops {
+            self.exports.take(&mut Services { now, logs: &mut self.logs, jetstream, streaming }, *task);
+        }
+    }
+
     fn is_handing_over(&self) -> bool {
         self.logs.iter().any(|log| log.groups.is_handing_over())
             || self.jetstream.as_ref().is_some_and(JetStream::holds_up_stop)
@@ -198,6 +209,7 @@ impl Service for Persistence {
         if let Some(streaming) = self.streaming.as_mut().filter(|_| !stops) {
             streaming.end_cluster_turn(&mut ShardEnv { now, logs: &mut self.logs, out }, &mut due);
         }
+        self.exports.turn(now, &mut self.logs, &mut due);
         for (index, (log, size)) in self.logs.iter_mut().zip(&mut self.cache_sizes).enumerate() {
             let streaming = self.streaming.as_mut().map(|streaming| streaming.outlet(index));
             let jetstream = self.jetstream.as_mut().map(|jetstream| jetstream.outlet(index, now));
@@ -260,7 +272,7 @@ impl Service for Persistence {
     }
 
     fn stop(&mut self, now: &Clock) {
-        self.stops = true;
+        (self.stops, self.exports) = (true, Exports::new());
         self.logs.iter_mut().for_each(|log| log.store.stop(now));
     }
 
@@ -315,6 +327,7 @@ impl Persistence {
             budget: Arc::default(),
             streaming,
             jetstream,
+            exports: Exports::new(),
             stops: false,
         }
     }

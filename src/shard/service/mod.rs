@@ -362,6 +362,9 @@ pub trait Service {
     /// The server is going to stop. Clients have not been closed yet, and links stay until the service is stopped.
     fn hand_over(&mut self, _now: &Clock, _out: &mut Outbox) {}
 
+    /// Takes a task of the backup, whose type the shard does not know.
+    fn export(&mut self, _now: &Clock, _task: Box<dyn std::any::Any + Send>) {}
+
     /// Whether it is still handing work over to peers. A stop waits for that, for a short time.
     fn is_handing_over(&self) -> bool {
         false

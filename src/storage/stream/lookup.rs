@@ -438,8 +438,8 @@ impl Extent {
 
     /// Leaves out the messages up to `seq`.
     pub(crate) fn skip_upto(&mut self, seq: u64) {
-        self.blocks.retain(|block| block.upto > seq);
-        self.blocks.iter_mut().for_each(|block| block.from = block.from.max(seq + 1));
+        self.blocks.drain(..self.blocks.partition_point(|block| block.upto <= seq));
+        self.blocks.front_mut().into_iter().for_each(|block| block.from = block.from.max(seq + 1));
     }
 
     /// Goes on after the message that [`Extent::front`] has named.

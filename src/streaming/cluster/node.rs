@@ -119,6 +119,10 @@ impl StreamingNode {
             .map(|(tag, pattern)| Subscription { account: AccountNo::DEFAULT, pattern, tag, of_own_shard: false })
     }
 
+    pub(in crate::streaming) fn cluster_id(&self) -> Option<u32> {
+        self.hello.standing.founding().and_then(|founding| founding.group().cluster_of_meta())
+    }
+
     /// Whether this is the node that clients are to reach.
     pub(in crate::streaming) fn serves(&self) -> bool {
         self.leader.is_some()

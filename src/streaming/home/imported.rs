@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use prost::Message as _;
+use serde::{Deserialize, Serialize};
 
 use super::subscribe::group_config;
 use super::{Home, recover, stream_config};
@@ -17,8 +18,8 @@ use crate::streaming::WrongStore;
 use crate::streaming::protocol::errors;
 use crate::streaming::records::{ClientRecord, GroupRecord, MemberRecord, client_key, member_key};
 
-/// A subscription or group, and how far it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// A subscription or group, and how far it is. A backup has it as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ImportedGroup {
     /// Whose durable subscription it is; empty for others.
     pub(crate) client_id: String,
@@ -31,6 +32,7 @@ pub(crate) struct ImportedGroup {
     /// Messages that wait for their acknowledgement.
     pub(crate) pending: BTreeSet<u64>,
     /// The subscriptions of clients that may still be there.
+    #[serde(skip)]
     pub(crate) members: Vec<ImportedMember>,
 }
 
@@ -49,6 +51,28 @@ pub(crate) struct ImportedMember {
 pub(crate) struct Importer {
     home: Home,
     options: Options,
+}
+
+impl Home {
+    /// Whether a stream is the channel of that name.
+    pub(in crate::streaming) fn serves(&self, name: &str, of: StreamId) -> bool {
+        self.names.exact.get(name.as_bytes()).is_some_and(|channel| self.channels[*channel].stream == of)
+    }
+
+    /// The durable subscriptions and groups of a channel, as another store would take them.
+    pub(in crate::streaming) fn durables(&self, store: &Store, of: StreamId) -> Vec<ImportedGroup> {
+        let durable = |key| {
+            let what = Some(&self.groups.get(&key)?.what).filter(|what| what.is_durable())?;
+            let (GroupRecord { client_id, durable, queue }, consumer) =
+                (GroupRecord::clone(what), store.consumer(key)?);
+            let (progress, ack_wait_secs) =
+                (consumer.how_far(), (consumer.config().ack_wait_ns / 1_000_000_000) as u32);
+            let (last_sent, pending) =
+                (progress.delivered.stream_seq, progress.pending.iter().map(|it| it.seq).collect());
+            Some(ImportedGroup { client_id, durable, queue, ack_wait_secs, last_sent, pending, members: Vec::new() })
+        };
+        store.consumers(of).filter_map(durable).collect()
+    }
 }
 
 impl Importer {

@@ -65,6 +65,11 @@ fn a_session_of_mqtt_gets_what_it_has_missed() {
 }
 
 #[test]
+fn a_store_comes_back_from_its_backup() {
+    run(include_str!("../../../src/cli/manual/backup.md"));
+}
+
+#[test]
 fn a_secured_cluster_replicates_a_stream() {
     require::program("openssl");
     run(include_str!("../../../src/cli/manual/securing.md"));

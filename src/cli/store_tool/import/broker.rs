@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::Destination;
 use super::client::Client;
@@ -23,7 +24,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Dropping it stops the server and closes the store.
 #[derive(Debug)]
-pub(super) struct Broker {
+pub(crate) struct Broker {
     server: Server,
     password: Secret,
 }
@@ -41,6 +42,12 @@ impl Broker {
         let mut server = Server::start(&options).map_err(|error| error.to_string())?;
         server.open().map_err(|error| error.to_string())?;
         Ok(Self { server, password })
+    }
+
+    /// With the login for an account.
+    pub(crate) fn url(&self, account: &str) -> String {
+        let user = utf8_percent_encode(account, NON_ALPHANUMERIC);
+        format!("{user}:{}@{}", self.password.expose(), self.server.address())
     }
 
     pub(super) fn connect(&self, account: &str) -> io::Result<Client> {

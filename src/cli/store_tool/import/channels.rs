@@ -25,9 +25,52 @@ use crate::storage::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MA
 use crate::streaming::{ImportedGroup, ImportedMember, Importer, stored_at, stored_subject};
 
 /// A log of the store, and what takes channels into it.
-struct Target {
+pub(crate) struct ChannelLog {
     engine: Engine,
     importer: Importer,
+}
+
+/// All logs of a store.
+pub(crate) struct ChannelLogs {
+    logs: Vec<ChannelLog>,
+    /// The channels that the store had.
+    known: BTreeMap<String, LogId>,
+    places: Places,
+}
+
+impl ChannelLogs {
+    pub(super) fn open(to: &Destination, cluster_id: &str) -> Result<Self, String> {
+        let count = u16::try_from(to.server.cores.len()).unwrap_or(u16::MAX);
+        let directory =
+            Arc::new(StoreDirectory::open_with(&to.path, count, &to.keys).map_err(|error| error.to_string())?);
+        let (mut logs, mut known) = (Vec::new(), BTreeMap::new());
+        for log in (0..directory.logs().len()).map(|log| LogId(log as u16)) {
+            let opened = Engine::open_log(&directory, log, store_options(&to.server));
+            let (mut engine, _) = opened.map_err(|error| error.to_string())?;
+            let (now, store) = engine.parts();
+            let importer = Importer::open(now, log, store, cluster_id).map_err(|error| error.to_string())?;
+            known.extend(importer.channels().map(|name| (name.to_owned(), log)));
+            logs.push(ChannelLog { engine, importer });
+        }
+        let hashes = known.iter().map(|(name, log)| (Places::hash(name.as_bytes()), *log));
+        Ok(Self { places: Places::new(logs.len() as u16, 1, hashes), logs, known })
+    }
+
+    pub(crate) fn has(&self, channel: &str) -> bool {
+        self.known.contains_key(channel)
+    }
+
+    pub(crate) fn log_of(&mut self, channel: &str) -> &mut ChannelLog {
+        let (_, LogId(log)) = self.places.of(channel.as_bytes());
+        &mut self.logs[usize::from(log)]
+    }
+
+    /// Flushes all.
+    pub(crate) fn close(self) -> Result<(), String> {
+        self.logs
+            .into_iter()
+            .try_for_each(|log| log.engine.stop(&mut Notices::default()).map(drop).map_err(|it| it.to_string()))
+    }
 }
 
 /// Takes all channels in `from` into a store, and tells of each. `key` is that of their payloads.
@@ -40,8 +83,7 @@ pub(super) fn import(
     to: &Destination,
     report: &mut dyn Report,
 ) -> Result<(), Failure> {
-    let other = |error: &dyn std::fmt::Display| Failure::Other(error.to_string());
-    let channels = found::channels(from).map_err(|error| other(&error))?;
+    let channels = found::channels(from).map_err(|error| error.to_string())?;
     if let Some(key) = key {
         check_key(key, &channels)?;
     }
@@ -55,37 +97,23 @@ pub(super) fn import(
             String::new()
         }
     };
-    let logs = u16::try_from(to.server.cores.len()).unwrap_or(u16::MAX);
-    let directory = Arc::new(StoreDirectory::open_with(&to.path, logs, &to.keys).map_err(|error| other(&error))?);
-    let mut targets = Vec::new();
-    for log in (0..directory.logs().len()).map(|log| LogId(log as u16)) {
-        let opened = Engine::open_log(&directory, log, store_options(&to.server));
-        let (mut engine, _) = opened.map_err(|error| other(&error))?;
-        let (now, store) = engine.parts();
-        let importer = Importer::open(now, log, store, &cluster_id).map_err(|error| other(&error))?;
-        targets.push(Target { engine, importer });
-    }
-    let mut known = BTreeMap::new();
-    for (target, log) in targets.iter().zip(0..) {
-        known.extend(target.importer.channels().map(|name| (name.to_owned(), LogId(log))));
-    }
-    let hashes = known.iter().map(|(name, log)| (Places::hash(name.as_bytes()), *log));
-    let places = Places::new(targets.len() as u16, 1, hashes);
+    let mut logs = ChannelLogs::open(to, &cluster_id)?;
     let mut damages = Damages::default();
     let clients = channel_files::clients(from, &mut damages);
     report.damages(&damages)?;
-    if let Some(Target { engine, importer }) = targets.first_mut() {
+    if let Some(ChannelLog { engine, importer }) = logs.logs.first_mut() {
         let (now, store) = engine.parts();
         for ClientInfo { id, hb_inbox, conn_id } in clients.values() {
             importer.add_client(now, store, id, hb_inbox, conn_id);
         }
     }
-    // A channel is in a store whole or not at all.
-    let is_resumed = |name: &String| to.progress.is_some() && known.contains_key(name);
-    for (name, folder) in channels.iter().filter(|(name, _)| !is_resumed(name)) {
-        let (_, log) = places.of(name.as_bytes());
+    for (name, folder) in &channels {
+        // A channel is in a store whole or not at all.
+        if to.progress.is_some() && logs.has(name) {
+            continue;
+        }
         let mut damages = Damages::default();
-        let taken = targets[usize::from(log.0)].take(name, folder, key, &clients, &mut damages);
+        let taken = logs.log_of(name).take(name, folder, key, &clients, &mut damages);
         report.damages(&damages)?;
         let name = name.escape_debug();
         match taken {
@@ -93,10 +121,7 @@ pub(super) fn import(
             Err(why) => report.tell(Event::LeftOut, format_args!("channel {name}: left out: {why}"))?,
         }
     }
-    for target in targets {
-        target.engine.stop(&mut Notices::default()).map_err(|error| other(&error))?;
-    }
-    Ok(())
+    Ok(logs.close()?)
 }
 
 /// Nothing is taken, and no store encrypted, with a key that opens nothing.
@@ -114,7 +139,24 @@ fn check_key(key: &Secret, channels: &[(String, PathBuf)]) -> Result<(), Failure
     Ok(())
 }
 
-impl Target {
+impl ChannelLog {
+    /// See [`Importer::begin`].
+    pub(crate) fn begin(&mut self, name: &str) -> Result<StreamId, String> {
+        let (now, store) = self.engine.parts();
+        self.importer.begin(now, store, name)
+    }
+
+    /// All messages of a channel have come, and these are its subscriptions.
+    pub(crate) fn end(&mut self, name: &str, of: StreamId, groups: &[ImportedGroup]) -> Result<(), String> {
+        let (now, store) = self.engine.parts();
+        groups
+            .iter()
+            .try_for_each(|group| self.importer.add(now, store, of, group))
+            .map_err(|invalid| invalid.to_string())?;
+        self.importer.end(now, store, name, of);
+        Ok(())
+    }
+
     /// Returns what the channel has brought, in words.
     fn take(
         &mut self,
@@ -128,8 +170,7 @@ impl Target {
         if key.is_none() && matches!(&first_payloads(&slices)[..], [one, next] if seem_encrypted(one, next)) {
             return Err(format!("it is encrypted; set {KEY_OF_STREAMING} in the environment to its key"));
         }
-        let (now, store) = self.engine.parts();
-        let of = self.importer.begin(now, store, name)?;
+        let of = self.begin(name)?;
         let (subject, payloads) = (stored_subject(name), key.map(|key| Payloads::new(key, name)));
         let (mut messages, mut failure, mut unreadable) = (0, None, 0_u64);
         for slice in slices {
@@ -170,13 +211,8 @@ impl Target {
             damages.omit(folder, format_args!("{} cannot be decrypted: {key}", count(unreadable, "message")));
         }
         let groups = groups(channel_files::subscriptions(folder, damages), clients);
-        for group in &groups {
-            let (now, store) = self.engine.parts();
-            self.importer.add(now, store, of, group).map_err(|invalid| invalid.to_string())?;
-        }
+        self.end(name, of, &groups)?;
         let durables = groups.iter().filter(|group| !group.durable.is_empty()).count();
-        let (now, store) = self.engine.parts();
-        self.importer.end(now, store, name, of);
         // These end with the connections of their clients.
         let others = (groups.len() - durables) as u64;
         let others = if others == 0 { String::new() } else { format!(", {} of clients", count(others, "other")) };
@@ -184,7 +220,7 @@ impl Target {
     }
 
     /// Stores a message when there is room. Returns whether it was: numbers only rise.
-    fn store(&mut self, of: StreamId, message: &Inbound<'_>) -> Result<bool, String> {
+    pub(crate) fn store(&mut self, of: StreamId, message: &Inbound<'_>) -> Result<bool, String> {
         if message.reply.len() > SUBJECT_BYTES_MAX {
             return Ok(false);
         }

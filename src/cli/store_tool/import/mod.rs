@@ -31,6 +31,7 @@ mod fuzz;
 mod lock;
 mod mqtt;
 mod node;
+mod offline_store;
 mod packed;
 mod report;
 mod schedules;
@@ -52,7 +53,9 @@ use std::thread;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+pub(crate) use self::channels::ChannelLog;
 pub(crate) use self::first_start::plan as plan_import;
+pub(crate) use self::offline_store::OfflineStore;
 
 use self::broker::Broker;
 use self::client::Client;

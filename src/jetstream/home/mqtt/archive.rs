@@ -23,6 +23,7 @@ use crate::base::clock::Time;
 use crate::base::subject::is_valid_literal;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, Damage};
 use crate::jetstream::api::limits::SEQ_MAX;
+use crate::storage::shared::Item;
 use crate::storage::stream::{Inbound, SUBJECT_BYTES_MAX};
 use crate::wire::mqtt::is_text;
 use crate::wire::mqtt::link::{self, Filter, Publication, QUEUE_IDS, QUEUED_PREFIX};
@@ -58,13 +59,22 @@ pub(in crate::jetstream::home) struct Arrival {
 /// A key and a value.
 type Record = (Vec<u8>, Vec<u8>);
 
+fn is_archived(key: &[u8]) -> bool {
+    !matches!(Key::decode(key), Some(Key::Link(_)) | None)
+}
+
 pub(in crate::jetstream::home) fn add_note(archive: &mut ArchiveWriter, key: &[u8], value: &[u8]) {
-    if !matches!(Key::decode(key), Some(Key::Link(_)) | None) {
+    if is_archived(key) {
         archive.add(&ArchiveEntry { name: RECORD, headers: key, payload: value, ..ArchiveEntry::default() });
     }
 }
 
-pub(in crate::jetstream::home) fn add_reply(archive: &mut ArchiveWriter, reply: &[u8]) {
+/// The same for the continuous backup.
+pub(in crate::jetstream::home) fn note_item(key: &[u8], value: &[u8]) -> Option<Item> {
+    is_archived(key).then(|| Item { name: RECORD.to_vec(), key: key.to_vec(), value: value.to_vec() })
+}
+
+pub(crate) fn add_reply(archive: &mut ArchiveWriter, reply: &[u8]) {
     if !reply.is_empty() {
         archive.add(&ArchiveEntry { name: REPLY, payload: reply, ..ArchiveEntry::default() });
     }

@@ -14,7 +14,7 @@
 //! so a delivery writes nothing, and the next leader repeats it alike. Every frame waits until all that was decided before it is
 //! committed.
 
-pub(super) mod archive;
+pub(crate) mod archive;
 pub(crate) mod conversion;
 mod deliveries;
 mod links;
@@ -73,6 +73,8 @@ struct SessionStore {
     charge: Charge,
     /// Commits all that is decided.
     pending: Pending,
+    /// Counts the changes of records, from the time at which it was opened.
+    revision: u64,
     /// The messages that were stored in this turn, which cannot be read yet.
     fresh: BTreeMap<u64, Publication>,
     /// A turn has left work for want of time, or for a read.
@@ -100,6 +102,11 @@ impl SessionStores {
 
     pub(super) fn has(&self, of: StreamId) -> bool {
         self.served.contains_key(&of)
+    }
+
+    /// Changes with the records of a store that is served; zero for other streams.
+    pub(super) fn revision(&self, of: StreamId) -> u64 {
+        self.served.get(&of).map_or(0, |store| store.revision)
     }
 
     /// Takes a piece of a link's frame.
@@ -146,6 +153,7 @@ impl Home {
             links: Links::default(),
             charge: Charge::new(Some(account), &entry.config),
             pending: if entry.is_replica { Pending::NONE } else { context.store.log().pending() },
+            revision: context.now.time() as u64,
             fresh: BTreeMap::new(),
             goes_on: true,
             awaits_read: false,
@@ -208,6 +216,7 @@ impl Work<'_, '_> {
         let value = value.map(Message::encode_to_vec);
         let pending = self.notes.commit(self.context, self.of, &key.encode(), value.as_deref());
         self.store.pending = self.store.pending.max(pending);
+        self.store.revision += u64::from(!matches!(key, Key::Link(_)));
     }
 
     fn erase(&mut self, key: Key<'_>) {

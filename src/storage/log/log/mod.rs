@@ -222,6 +222,10 @@ impl Log {
         self.id
     }
 
+    pub(crate) fn store_id(&self) -> StoreId {
+        self.store
+    }
+
     /// What a batch that is read at that place has to be.
     pub(crate) fn expect(&self, position: Position) -> Expect {
         Expect { log: self.id, store_tag: self.store.tag(), position, next: None }

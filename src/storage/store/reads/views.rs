@@ -75,6 +75,17 @@ impl Hold {
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
+
+    /// The number of the message that [`Reader::next_held`] gives next.
+    pub(crate) fn next_seq(&mut self) -> Option<u64> {
+        self.extent.front().map(|(seq, _)| seq)
+    }
+
+    pub(crate) fn skip_below(&mut self, seq: u64) {
+        self.extent.skip_upto(seq.saturating_sub(1));
+        let next = self.next_seq().unwrap_or(u64::MAX);
+        self.memory.drain(..self.memory.partition_point(|loan| loan.run.last_seq < next));
+    }
 }
 
 /// The segments that one hold reads from.

@@ -1,0 +1,224 @@
+//! Requests to the directory or the bucket, with their timeouts, and with errors that are fit for a log.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use prost::Message as _;
+
+use super::names::{DATA, Folder, POINTS, PointName, Source, parse_data};
+use super::object::{self, Key};
+use super::point::{Object, Point};
+use super::{Error, Result};
+use crate::base::clock::Time;
+use crate::config::Secret;
+use crate::config::backup::{Bucket, Location, Login};
+use crate::io::disk::encryption::Keys;
+
+/// For one attempt. Eight objects of 8 MiB that share a link get through in it at 2 Mbit/s.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Failed attempts are repeated within this time, as after S3's `503 Slow Down`.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRIES_MAX: usize = 5;
+/// As many as one request to S3 takes.
+const DELETES_MAX: usize = 1000;
+const ERROR_CHARS_MAX: usize = 600;
+
+/// What has gone to an archive.
+#[derive(Debug, Default)]
+pub(super) struct Traffic {
+    pub(super) requests: AtomicU64,
+    pub(super) uploaded_bytes: AtomicU64,
+}
+
+/// See the module.
+pub(crate) struct Archive {
+    location: Location,
+    store: Box<dyn ObjectStore>,
+    /// What is written is sealed with the first, if `is_encrypting`.
+    secrets: Vec<Secret>,
+    is_encrypting: bool,
+    keys: RefCell<HashMap<Source, Rc<[Key]>>>,
+    traffic: Arc<Traffic>,
+}
+
+fn open_bucket(bucket: &Bucket) -> object_store::Result<impl ObjectStore + use<>> {
+    // The HTTP client takes the provider of the process. It is an error if one is there already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let builder = match &bucket.login {
+        Login::Instance => AmazonS3Builder::from_env(),
+        Login::Keys { id, secret, token } => {
+            let builder =
+                AmazonS3Builder::new().with_access_key_id(id.expose()).with_secret_access_key(secret.expose());
+            token.iter().fold(builder, |builder, token| builder.with_token(token.expose()))
+        }
+    };
+    let is_plain = bucket.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
+    let options = ClientOptions::new().with_timeout(ATTEMPT_TIMEOUT).with_allow_http(is_plain);
+    let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+    let builder = builder.with_bucket_name(&bucket.name).with_client_options(options).with_retry(retry);
+    let builder = bucket.endpoint.iter().fold(builder, AmazonS3Builder::with_endpoint);
+    let store = bucket.region.iter().fold(builder, AmazonS3Builder::with_region).build()?;
+    Ok(object_store::prefix::PrefixStore::new(store, Path::parse(&bucket.prefix)?))
+}
+
+impl Archive {
+    /// Makes no request.
+    pub(crate) fn open(location: &Location, keys: &Keys) -> Result<Self> {
+        let store: object_store::Result<Box<dyn ObjectStore>> = match location {
+            Location::Directory(path) => LocalFileSystem::new_with_prefix(path)
+                .map(|store| Box::new(store.with_fsync(true).with_automatic_cleanup(true)) as _),
+            Location::Bucket(bucket) => open_bucket(bucket).map(|store| Box::new(store) as _),
+        };
+        Ok(Self {
+            store: store.map_err(|error| failure(location, &error))?,
+            location: location.clone(),
+            secrets: keys.key.iter().chain(&keys.previous).cloned().collect(),
+            is_encrypting: keys.key.is_some(),
+            keys: RefCell::default(),
+            traffic: Arc::default(),
+        })
+    }
+
+    pub(super) fn counted_in(self, traffic: Arc<Traffic>) -> Self {
+        Self { traffic, ..self }
+    }
+
+    fn keys_of(&self, source: &Source) -> Rc<[Key]> {
+        let derive = || self.secrets.iter().map(|secret| Key::derive(secret, source)).collect();
+        self.keys.borrow_mut().entry(source.clone()).or_insert_with(derive).clone()
+    }
+
+    /// A file system may hang, and has no timeout of its own.
+    async fn request<T>(&self, path: &str, request: impl Future<Output = object_store::Result<T>>) -> Result<T> {
+        self.traffic.requests.fetch_add(1, Relaxed);
+        match tokio::time::timeout(ATTEMPT_TIMEOUT + 2 * RETRY_TIMEOUT, request).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(object_store::Error::NotFound { .. })) if !path.is_empty() => Err(Error::Missing(path.to_owned())),
+            Ok(Err(error)) => Err(failure(&self.location, &error)),
+            Err(_) => Err(Error::Failed(format!("{} does not answer", self.location))),
+        }
+    }
+
+    /// Comes before writes. In a directory, it keeps other users out, and fails if the disk is not mounted.
+    pub(super) async fn prepare(&self, source: &Source) -> Result<()> {
+        let Location::Directory(root) = &self.location else { return Ok(()) };
+        let path = root.join(source.to_string());
+        let made = tokio::task::spawn_blocking(move || DirBuilder::new().mode(0o700).create(path));
+        match made.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failure(&self.location, &error)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn put(&self, source: &Source, path: &str, content: Vec<u8>) -> Result<()> {
+        let object = object::seal(path, &content, self.keys_of(source).first().filter(|_| self.is_encrypting))?;
+        drop(content);
+        let bytes = object.len() as u64;
+        self.request("", self.store.put(&path.into(), object.into())).await?;
+        self.traffic.uploaded_bytes.fetch_add(bytes, Relaxed);
+        Ok(())
+    }
+
+    /// Also returns whether it is sealed as new objects are.
+    async fn get(&self, source: &Source, path: &str) -> Result<(Vec<u8>, bool)> {
+        let object = self.request(path, async { self.store.get(&path.into()).await?.bytes().await }).await?;
+        let keys = self.keys_of(source);
+        Ok((object::open(path, &object, &keys)?, object::has_key(&object, keys.first().filter(|_| self.is_encrypting))))
+    }
+
+    /// As [`Archive::get`].
+    pub(super) async fn point(&self, folder: &Folder, name: PointName) -> Result<(Point, bool)> {
+        let path = folder.point(name);
+        let (content, has_key) = self.get(&folder.source, &path).await?;
+        Ok((Point::decode(&content[..]).map_err(|_| Error::Damaged(path))?, has_key))
+    }
+
+    pub(super) async fn data(&self, folder: &Folder, object: &Object) -> Result<Vec<u8>> {
+        let path = folder.data(object.name());
+        let (content, _) = self.get(&folder.source, &path).await?;
+        if object.has(&content) { Ok(content) } else { Err(Error::Damaged(path)) }
+    }
+
+    pub(super) async fn has(&self, path: &str) -> Result<bool> {
+        match self.request(path, self.store.head(&path.into())).await {
+            Err(Error::Missing(_)) => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
+    }
+
+    /// The last parts of the paths of the objects in a folder, and of its folders.
+    async fn list(&self, folder: &str) -> Result<[Vec<String>; 2]> {
+        let found = self.request("", self.store.list_with_delimiter(Some(&folder.into()))).await?;
+        let name = |path: &Path| path.filename().map(str::to_owned);
+        let objects = found.objects.iter().filter_map(|object| name(&object.location)).collect();
+        Ok([objects, found.common_prefixes.iter().filter_map(name).collect()])
+    }
+
+    pub(super) async fn sources(&self) -> Result<Vec<Source>> {
+        let [_, folders] = self.list("").await?;
+        Ok(folders.iter().filter_map(|name| Source::parse(name)).collect())
+    }
+
+    pub(super) async fn folders(&self, source: &Source) -> Result<Vec<Folder>> {
+        let [_, folders] = self.list(&source.to_string()).await?;
+        Ok(folders.iter().filter_map(|name| Folder::parse(source, name)).collect())
+    }
+
+    /// Oldest first.
+    pub(super) async fn points(&self, folder: &Folder) -> Result<Vec<PointName>> {
+        let [objects, _] = self.list(&format!("{folder}/{POINTS}")).await?;
+        let mut names = Vec::from_iter(objects.iter().filter_map(|name| PointName::parse(name)));
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    pub(super) async fn data_names(&self, folder: &Folder) -> Result<Vec<(Time, u64)>> {
+        let [objects, _] = self.list(&format!("{folder}/{DATA}")).await?;
+        Ok(objects.iter().filter_map(|name| parse_data(name)).collect())
+    }
+
+    /// What is gone already is no error.
+    pub(super) async fn delete(&self, paths: &[String]) -> Result<()> {
+        for some in paths.chunks(DELETES_MAX) {
+            let some = Vec::from_iter(some.iter().map(|path| Ok(Path::from(&**path))));
+            let outcomes = self.store.delete_stream(stream::iter(some).boxed()).map(|outcome| match outcome {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(error),
+            });
+            self.request("", outcomes.try_collect::<()>()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// S3 repeats the id of a key in its refusals.
+fn failure(location: &Location, error: &dyn std::error::Error) -> Error {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    if let Location::Bucket(Bucket { login: Login::Keys { id, secret, token }, .. }) = location {
+        for key in [secret, id].into_iter().chain(token) {
+            text = text.replace(key.expose(), "[REDACTED]");
+        }
+    }
+    // What follows the message of such a document may have credentials of an instance.
+    let said = text.split_inclusive("</Message>").next().unwrap_or_default();
+    let said = said.chars().take(ERROR_CHARS_MAX).map(|it| if it.is_control() { ' ' } else { it });
+    Error::Failed(format!("{location}: {}", String::from_iter(said)))
+}

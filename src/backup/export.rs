@@ -1,0 +1,166 @@
+//! What the thread asks of the shards (`server/persistence/exports.rs`), and how messages and items are written.
+//!
+//! A shard keeps nothing between two tasks. The [`Hold`] on a stream's messages travels with them, and ends where it is dropped.
+//!
+//! A message is its number and its time (zigzag) as varints, then subject, reply, headers and payload, each behind its length. An item
+//! is its name, its key and its value, likewise.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::names::{Protocol, Source};
+use super::{Error, Result};
+use crate::base::clock::Time;
+use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
+use crate::storage::log::{Message, StreamId};
+use crate::storage::shared::{Description, Identity, Item};
+use crate::storage::store::Hold;
+use crate::storage::stream::{Live, State};
+
+/// A stream may have to commit or read first.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The way to the shards.
+pub(crate) trait Shards: Send + Sync + 'static {
+    fn count(&self) -> usize;
+    /// A shard without stores drops it.
+    fn give(&self, shard: usize, task: Task);
+}
+
+pub(crate) type Answer<T> = oneshot::Sender<Result<T, String>>;
+
+#[derive(Debug)]
+pub(crate) enum Task {
+    /// For the first shard, with the version of [`Existing::Listed`] that is known.
+    Sources(Option<Version>, Answer<Vec<(Source, Existing)>>),
+    /// The next page of a shard's streams, behind that place.
+    List(Option<Place>, Answer<(Vec<Listed>, Option<Place>)>),
+    Capture {
+        place: Place,
+        /// Later messages are held.
+        after: u64,
+        /// See [`Capture::anchor_time`].
+        anchor: u64,
+        answer: Answer<Capture>,
+    },
+    /// The next of the held messages with these numbers.
+    Read(Place, Hold, RangeInclusive<u64>, Answer<Slice>),
+}
+
+/// Where a stream is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    /// Of the service in the shard, which a reload may replace.
+    pub(crate) instance: u64,
+    /// Among the logs of the shard.
+    pub(crate) log: usize,
+    pub(crate) of: StreamId,
+}
+
+/// Changes whenever a stream of a cluster comes or goes.
+pub(crate) type Version = (u64, usize);
+
+/// What a server knows of the streams that its source has. One server of each knows all.
+#[derive(Debug)]
+pub(crate) enum Existing {
+    Unknown,
+    /// Those that its shards list.
+    Here,
+    Listed {
+        version: Version,
+        streams: Vec<Identity>,
+    },
+    /// As in the version that was known.
+    Unchanged,
+}
+
+#[derive(Debug)]
+pub(crate) struct Listed {
+    pub(crate) place: Place,
+    pub(crate) protocol: Protocol,
+    pub(crate) identity: Identity,
+    /// Changes with the messages, the configuration and the consumers. `None` unless the stream is served here.
+    pub(crate) fingerprint: Option<u64>,
+}
+
+/// A stream at one moment. Its description and its fingerprint are from just before, so that no consumer is ahead of the messages.
+#[derive(Debug)]
+pub(crate) struct Capture {
+    pub(crate) description: Description,
+    pub(crate) fingerprint: u64,
+    pub(crate) state: State,
+    pub(crate) live: Live,
+    /// That of the last message up to the anchor. It shows whether that number was given again.
+    pub(crate) anchor_time: Option<Time>,
+    pub(crate) hold: Hold,
+}
+
+/// Some messages.
+#[derive(Debug, Default)]
+pub(crate) struct Messages {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) count: u64,
+    pub(super) first: u64,
+    pub(super) last: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Slice {
+    pub(crate) hold: Hold,
+    pub(crate) messages: Messages,
+    /// No more of the numbers follow.
+    pub(crate) is_last: bool,
+}
+
+pub(super) async fn ask<T>(shards: &dyn Shards, shard: usize, task: impl FnOnce(Answer<T>) -> Task) -> Result<T> {
+    let (answer, answered) = oneshot::channel();
+    shards.give(shard, task(answer));
+    match tokio::time::timeout(TIMEOUT, answered).await {
+        Ok(Ok(outcome)) => outcome.map_err(Error::Failed),
+        Ok(Err(_)) => Err(Error::Failed("the store is closed".to_owned())),
+        Err(_) => Err(Error::Failed(format!("the store has not answered for {} seconds", TIMEOUT.as_secs()))),
+    }
+}
+
+impl Messages {
+    pub(crate) fn push(&mut self, message: &Message<'_>) {
+        put(&mut self.bytes, message.seq);
+        put_signed(&mut self.bytes, message.time);
+        for part in [message.subject, message.reply, message.headers, message.payload] {
+            put_bytes(&mut self.bytes, part);
+        }
+        self.extend_to(message.seq..=message.seq, 1);
+    }
+
+    pub(super) fn append(&mut self, mut later: Self) {
+        if self.count == 0 {
+            *self = later;
+        } else if later.count > 0 {
+            self.bytes.append(&mut later.bytes);
+            self.extend_to(later.first..=later.last, later.count);
+        }
+    }
+
+    fn extend_to(&mut self, seqs: RangeInclusive<u64>, count: u64) {
+        if self.count == 0 {
+            self.first = *seqs.start();
+        }
+        (self.last, self.count) = (*seqs.end(), self.count + count);
+    }
+}
+
+pub(super) fn read_message<'a>(reader: &mut Reader<'a>) -> Result<Message<'a>, ReadError> {
+    let (seq, time) = (reader.number()?, reader.signed()?);
+    let (subject, reply, headers, payload) = (reader.bytes()?, reader.bytes()?, reader.bytes()?, reader.bytes()?);
+    Ok(Message { seq, time, subject, reply, headers, payload, expires: None, id: None })
+}
+
+pub(super) fn write_item(out: &mut Vec<u8>, Item { name, key, value }: &Item) {
+    [name, key, value].into_iter().for_each(|part| put_bytes(out, part));
+}
+
+pub(super) fn read_item<'a>(reader: &mut Reader<'a>) -> Result<Item<&'a [u8]>, ReadError> {
+    Ok(Item { name: reader.bytes()?, key: reader.bytes()?, value: reader.bytes()? })
+}

@@ -1,0 +1,64 @@
+//! Continuous backup: the streams and channels that a server leads are copied to an *archive*, a directory or a bucket of S3.
+//!
+//! ```text
+//!   shards  <-- tasks --  thread: scheduler --> writer, for each stream that has changed -->  archive  -->  catalog, contents
+//!                                           --> expiry; sweeper, for deleted streams                         (leat backup, restore)
+//! ```
+//!
+//! A shard only captures a stream at one moment and copies messages out ([`export`]). Compression, encryption and all requests are the
+//! work of one thread, so no acknowledgement waits for the archive. Nothing about it is recorded in the store: after a start or an
+//! election, the leader reads where the backup of a stream stands.
+//!
+//! # The archive
+//!
+//! ```text
+//! jetstream-ID/  streaming-ID/         a source: one cluster, or one store without a cluster. It writes and deletes only here
+//!   NAME-ID/                           one stream, by hashes of its name and of what tells it from others of that name
+//!     points/TIME-PARENT               the stream at that time: see `point`. PARENT is the time of the point that it builds on
+//!     points/TIME-PARENT.partial       the same while messages are still missing. The next point goes on from there
+//!     points/TIME-0.deleted            empty: the stream was gone at that time
+//!     data/TIME-RANDOM                 messages, or consumers and sessions; uploaded for the point of that time
+//! ```
+//!
+//! Objects never change, and a point is written after all that it names. No conditional write is needed: two leaders of one stream
+//! only make two points with the same parent. [`object`] has the envelope of all objects.
+//!
+//! Segments are not copied, since they mix streams, differ between replicas, and are rewritten by cleaning.
+
+pub(crate) mod archive;
+pub(crate) mod catalog;
+pub(crate) mod contents;
+mod expiry;
+pub(crate) mod export;
+pub(crate) mod names;
+mod object;
+pub(crate) mod point;
+mod scheduler;
+mod sweeper;
+mod thread;
+mod writer;
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub(crate) use self::thread::{Backup, Report, Settings};
+use crate::base::clock::Time;
+
+type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why something could not be written or read. No text has a key in it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0} is missing")]
+    Missing(String),
+    #[error("{0} is damaged")]
+    Damaged(String),
+    #[error("{0} is encrypted with a key that was not given")]
+    Locked(String),
+    /// It may succeed later.
+    #[error("{0}")]
+    Failed(String),
+}
+
+fn now() -> Time {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as Time)
+}

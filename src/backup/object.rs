@@ -1,0 +1,99 @@
+//! The envelope of every object that has a content.
+//!
+//! ```text
+//! "LEATBAK1"   8 bytes: which key, or zeros   without a key: the content as a block of S2, and the CRC-32 of all before
+//!                                             with one: a nonce of 12 bytes, and that block in AES-256-GCM
+//! ```
+//!
+//! The key is made of the store's and the name of the source, by PBKDF2. The path of an object is authenticated with it, so none can
+//! stand in for another.
+
+use std::num::NonZeroU32;
+
+use minlz::s2;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::pbkdf2;
+use sha2::{Digest, Sha256};
+
+use super::names::Source;
+use super::{Error, Result};
+use crate::config::Secret;
+
+const MAGIC: &[u8; 8] = b"LEATBAK1";
+const NO_KEY: [u8; 8] = [0; 8];
+/// Part of the format.
+const ROUNDS: NonZeroU32 = NonZeroU32::new(210_000).expect("not zero");
+
+/// That of one source.
+pub(super) struct Key {
+    id: [u8; 8],
+    cipher: LessSafeKey,
+}
+
+impl Key {
+    /// Takes some tenths of a second.
+    pub(super) fn derive(secret: &Secret, source: &Source) -> Self {
+        let (mut key, salt) = ([0; 32], format!("leat backup {source}"));
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, ROUNDS, salt.as_bytes(), secret.expose().as_bytes(), &mut key);
+        let cipher = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("a key of that size"));
+        Self { id: *Sha256::digest(key).first_chunk().expect("a digest is longer"), cipher }
+    }
+}
+
+pub(super) fn seal(path: &str, content: &[u8], key: Option<&Key>) -> Result<Vec<u8>> {
+    let mut block = s2::encode(content);
+    let Some(key) = key else {
+        let mut object = Vec::with_capacity(block.len() + 20);
+        [&MAGIC[..], &NO_KEY, &block].iter().for_each(|part| object.extend_from_slice(part));
+        object.extend_from_slice(&crc32fast::hash(&object).to_le_bytes());
+        return Ok(object);
+    };
+    let mut nonce = [0; NONCE_LEN];
+    getrandom::fill(&mut nonce).map_err(|error| Error::Failed(format!("no randomness: {error}")))?;
+    let tag = key.cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(path), &mut block);
+    Ok([&MAGIC[..], &key.id, &nonce, &block, tag.expect("no object has gigabytes").as_ref()].concat())
+}
+
+/// Whether an object is sealed as [`seal`] would with this key.
+pub(super) fn has_key(object: &[u8], key: Option<&Key>) -> bool {
+    object.get(MAGIC.len()..).is_some_and(|rest| rest.starts_with(key.map_or(&NO_KEY, |key| &key.id)))
+}
+
+pub(super) fn open(path: &str, object: &[u8], keys: &[Key]) -> Result<Vec<u8>> {
+    let damaged = || Error::Damaged(path.to_owned());
+    let (id, rest) = object.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk).ok_or_else(damaged)?;
+    if *id == NO_KEY {
+        let (block, sum) = rest.split_last_chunk().ok_or_else(damaged)?;
+        let is_sound = crc32fast::hash(&object[..object.len() - sum.len()]) == u32::from_le_bytes(*sum);
+        return is_sound.then(|| s2::decode(block).ok()).flatten().ok_or_else(damaged);
+    }
+    let key = keys.iter().find(|key| key.id == *id).ok_or_else(|| Error::Locked(path.to_owned()))?;
+    let (nonce, sealed) = rest.split_first_chunk().ok_or_else(damaged)?;
+    let mut sealed = sealed.to_vec();
+    let block = key.cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), &mut sealed);
+    block.ok().and_then(|block| s2::decode(block).ok()).ok_or_else(damaged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::names::Protocol;
+
+    #[test]
+    fn any_change_is_noticed_and_only_the_key_opens() {
+        let keys = [Key::derive(&Secret::new("word"), &Source::new(Protocol::JetStream, b"id"))];
+        for key in [None, keys.first()] {
+            let object = seal("a/b", b"the content", key).unwrap();
+            assert_eq!(open("a/b", &object, &keys).unwrap(), b"the content");
+            assert!(has_key(&object, key) && has_key(&object, None) == key.is_none());
+            for bit in 0..8 * object.len() {
+                let mut changed = object.clone();
+                changed[bit / 8] ^= 1 << (bit % 8);
+                assert!(open("a/b", &changed, &keys).is_err() && open("a/b", &object[..bit / 8], &keys).is_err());
+            }
+        }
+        let object = seal("a/b", b"the content", keys.first()).unwrap();
+        assert_eq!(open("a/b", &object, &[]), Err(Error::Locked("a/b".to_owned())));
+        assert_eq!(open("a/c", &object, &keys), Err(Error::Damaged("a/c".to_owned())));
+    }
+}

@@ -1,0 +1,294 @@
+//! Lists the streams once in each interval, and gives those that have changed their steps, in turn.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+
+use super::export::{Existing, Listed, Task, Version, ask};
+use super::names::{Folder, Source};
+use super::sweeper::Sweeper;
+use super::thread::Shared;
+use super::writer::{Chain, Context, Stream, describe};
+use super::{Error, Result, expiry, now};
+
+/// Streams that are written at once.
+const STEPS_MAX: usize = 32;
+/// After a failure, the next listing comes no later.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Progress is reported no more often while steps are under way, since that looks at all streams.
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) struct Scheduler<'a> {
+    context: Rc<Context>,
+    shared: &'a Shared,
+    streams: HashMap<Folder, Tracked>,
+    queue: VecDeque<Folder>,
+    steps: JoinSet<(Folder, Outcome)>,
+    /// The sources of which this server knows all streams.
+    inventories: HashMap<Source, Inventory>,
+    sweeps: JoinSet<(Source, Sweeper, Result<()>)>,
+    version: Option<Version>,
+    /// When the last listing began that has succeeded.
+    listed_at: Instant,
+    listing_failure: Option<String>,
+    reported_at: Instant,
+}
+
+/// A stream that is served here.
+struct Tracked {
+    stream: Stream,
+    /// As listed, and as the archive has it.
+    fingerprint: u64,
+    saved: Option<u64>,
+    /// The archive has all from before.
+    covered: Instant,
+    wants_full: bool,
+    /// `None` until it is read, after a failure, and during a step.
+    chain: Option<Chain>,
+    /// It is in the queue, or has a step.
+    is_busy: bool,
+    failure: Option<String>,
+}
+
+#[derive(Default)]
+struct Inventory {
+    existing: Rc<HashSet<Folder>>,
+    /// `None` before its first sweep, and during one.
+    sweeper: Option<Sweeper>,
+    is_busy: bool,
+    failure: Option<String>,
+}
+
+/// Of a step.
+#[derive(Default)]
+struct Outcome {
+    chain: Option<Chain>,
+    covered: Option<Instant>,
+    /// All messages were to be written again, and that has begun.
+    has_begun_full: bool,
+    failure: Option<Error>,
+}
+
+impl Tracked {
+    fn is_behind(&self, listed_at: Instant) -> bool {
+        self.covered < listed_at
+    }
+
+    fn has_work(&self, listed_at: Instant) -> bool {
+        self.is_behind(listed_at) || self.chain.as_ref().and_then(|it| it.expires_at).is_some_and(|at| at <= now())
+    }
+
+    /// Takes the fingerprint of a listing that has begun at that time.
+    fn compare(&mut self, listed_at: Instant) {
+        if self.saved == Some(self.fingerprint) && !self.wants_full {
+            self.covered = self.covered.max(listed_at);
+        }
+    }
+}
+
+impl<'a> Scheduler<'a> {
+    pub(super) fn new(context: Context, shared: &'a Shared) -> Self {
+        let (streams, queue, steps, inventories, sweeps) = Default::default();
+        let (context, listed_at, reported_at) = (Rc::new(context), shared.covered(), Instant::now());
+        Self {
+            context,
+            shared,
+            streams,
+            queue,
+            steps,
+            inventories,
+            sweeps,
+            version: None,
+            listed_at,
+            listing_failure: None,
+            reported_at,
+        }
+    }
+
+    /// Never returns. Dropping it ends all work.
+    pub(super) async fn run(mut self, interval: Duration) {
+        let mut next_listing = Instant::now();
+        loop {
+            let has_failed = tokio::select! {
+                () = tokio::time::sleep_until(next_listing.into()) => {
+                    next_listing = Instant::now() + interval;
+                    self.listing_failure = self.list().await.err().map(|error| self.shared.note_failure(error.to_string()));
+                    self.listing_failure.is_some()
+                }
+                () = self.shared.requested.notified() => {
+                    next_listing = Instant::now();
+                    false
+                }
+                Some(step) = self.steps.join_next() => self.end_step(step.expect("no step is aborted")),
+                Some(sweep) = self.sweeps.join_next() => self.end_sweep(sweep.expect("no sweep is aborted")),
+            };
+            if has_failed {
+                next_listing = next_listing.min(Instant::now() + RETRY_INTERVAL);
+            }
+            while self.steps.len() < STEPS_MAX
+                && let Some(folder) = self.queue.pop_front()
+            {
+                self.begin_step(folder);
+            }
+            if self.steps.is_empty() || self.reported_at.elapsed() >= REPORT_INTERVAL {
+                self.report();
+            }
+        }
+    }
+
+    async fn list(&mut self) -> Result<()> {
+        let (begun, shards) = (Instant::now(), &*self.context.shards);
+        let full_requests = self.shared.full_requests();
+        let sources = ask(shards, 0, |answer| Task::Sources(self.version, answer)).await?;
+        let mut all = Vec::new();
+        for shard in 0..shards.count() {
+            let mut next = Some(None);
+            while let Some(after) = next {
+                let (page, more) = ask(shards, shard, |answer| Task::List(after, answer)).await?;
+                for listed in page {
+                    let Some((source, _)) = sources.iter().find(|(it, _)| it.protocol == listed.protocol) else {
+                        continue;
+                    };
+                    let identity = &listed.identity;
+                    all.push((Folder::new(source, &identity.account, &identity.name, identity.id), shard, listed));
+                }
+                next = more.map(Some);
+            }
+        }
+        self.take_inventories(sources, &all);
+        self.take_streams(all, begun, full_requests > 0);
+        self.shared.take_full_requests(full_requests);
+        Ok(())
+    }
+
+    fn take_streams(&mut self, all: Vec<(Folder, usize, Listed)>, begun: Instant, wants_full: bool) {
+        let mut former = std::mem::take(&mut self.streams);
+        for (folder, shard, Listed { place, identity, fingerprint, .. }) in all {
+            let Some(fingerprint) = fingerprint else { continue };
+            let stream = Stream { folder: folder.clone(), identity, shard, place };
+            let mut tracked = match former.remove(&folder) {
+                Some(known) => Tracked { stream, fingerprint, wants_full: wants_full || known.wants_full, ..known },
+                None => Tracked {
+                    stream,
+                    fingerprint,
+                    saved: None,
+                    covered: self.listed_at,
+                    wants_full,
+                    chain: None,
+                    is_busy: false,
+                    failure: None,
+                },
+            };
+            tracked.compare(begun);
+            if !tracked.is_busy && tracked.has_work(begun) {
+                tracked.is_busy = true;
+                self.queue.push_back(folder.clone());
+            }
+            self.streams.insert(folder, tracked);
+        }
+        // A second step must not begin beside the one that is under way, should the stream come back.
+        self.streams.extend(former.into_iter().filter(|(_, tracked)| tracked.is_busy));
+        self.listed_at = begun;
+    }
+
+    fn take_inventories(&mut self, sources: Vec<(Source, Existing)>, all: &[(Folder, usize, Listed)]) {
+        let (mut former, version) = (std::mem::take(&mut self.inventories), self.version.take());
+        for (source, existing) in sources {
+            let mut inventory = former.remove(&source).unwrap_or_default();
+            match existing {
+                Existing::Unknown => continue,
+                Existing::Unchanged => self.version = version,
+                Existing::Here => {
+                    let folders = all.iter().map(|(folder, ..)| folder).filter(|folder| folder.source == source);
+                    inventory.existing = Rc::new(folders.cloned().collect());
+                }
+                Existing::Listed { version, streams } => {
+                    let folders = streams.iter().map(|it| Folder::new(&source, &it.account, &it.name, it.id));
+                    (inventory.existing, self.version) = (Rc::new(folders.collect()), Some(version));
+                }
+            }
+            if !std::mem::replace(&mut inventory.is_busy, true) {
+                let (context, source, existing) = (self.context.clone(), source.clone(), inventory.existing.clone());
+                let mut sweeper = inventory.sweeper.take().unwrap_or_default();
+                self.sweeps.spawn_local(async move {
+                    let outcome = sweeper.run(&context.archive, &source, &existing, context.retention_ns).await;
+                    (source, sweeper, outcome)
+                });
+            }
+            self.inventories.insert(source, inventory);
+        }
+    }
+
+    /// Returns whether it has failed.
+    fn end_sweep(&mut self, (source, sweeper, outcome): (Source, Sweeper, Result<()>)) -> bool {
+        let Some(inventory) = self.inventories.get_mut(&source) else { return false };
+        (inventory.sweeper, inventory.is_busy) = (Some(sweeper), false);
+        inventory.failure = outcome.err().map(|error| self.shared.note_failure(error.to_string()));
+        inventory.failure.is_some()
+    }
+
+    fn begin_step(&mut self, folder: Folder) {
+        let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
+        let (context, stream, chain) = (self.context.clone(), tracked.stream.clone(), tracked.chain.take());
+        let (listed, wants_full) =
+            (tracked.is_behind(self.listed_at).then_some(tracked.fingerprint), tracked.wants_full);
+        self.steps.spawn_local(async move {
+            let mut outcome = Outcome { chain, ..Outcome::default() };
+            outcome.failure = step(&context, &stream, listed, wants_full, &mut outcome).await.err();
+            (folder, outcome)
+        });
+    }
+
+    /// Returns whether it has failed.
+    fn end_step(&mut self, (folder, outcome): (Folder, Outcome)) -> bool {
+        let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
+        tracked.wants_full &= !outcome.has_begun_full;
+        tracked.saved = outcome.chain.as_ref().and_then(Chain::fingerprint);
+        (tracked.chain, tracked.covered) = (outcome.chain, outcome.covered.unwrap_or(tracked.covered));
+        tracked.compare(self.listed_at);
+        let failure = outcome.failure.map(|error| format!("{}: {error}", describe(&tracked.stream.identity)));
+        tracked.failure = failure.map(|text| self.shared.note_failure(text));
+        tracked.is_busy = tracked.failure.is_none() && tracked.is_behind(self.listed_at);
+        self.queue.extend(tracked.is_busy.then_some(folder));
+        tracked.failure.is_some()
+    }
+
+    fn report(&mut self) {
+        let behind = || self.streams.values().filter(|tracked| tracked.is_behind(self.listed_at));
+        let covered = behind().map(|tracked| tracked.covered).min().unwrap_or(self.listed_at);
+        let of_streams = self.streams.values().map(|tracked| &tracked.failure);
+        let of_sweeps = self.inventories.values().map(|inventory| &inventory.failure);
+        let failure = [&self.listing_failure].into_iter().chain(of_streams).chain(of_sweeps).flatten().next();
+        self.shared.report(covered, behind().count(), failure.cloned());
+        self.reported_at = Instant::now();
+    }
+}
+
+/// Writes a point if the stream has been `listed` with a fingerprint that the archive lacks, and deletes what has expired.
+async fn step(
+    context: &Rc<Context>,
+    stream: &Stream,
+    listed: Option<u64>,
+    wants_full: bool,
+    outcome: &mut Outcome,
+) -> Result<()> {
+    // A write that has failed may have had its effect, so the chain is read again after one.
+    let mut chain = match outcome.chain.take() {
+        Some(chain) => chain,
+        None => Chain::load(context, stream).await?,
+    };
+    if wants_full {
+        chain.forget_base();
+    }
+    if listed.is_some() && listed != chain.fingerprint() {
+        outcome.covered = chain.step(context, stream).await?;
+        outcome.has_begun_full = wants_full;
+    }
+    let (chain, now) = (outcome.chain.insert(chain), now());
+    if chain.expires_at.is_some_and(|at| at <= now) {
+        chain.expires_at = expiry::run(&context.archive, &stream.folder, now, context.retention_ns).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,266 @@
+//! Writes the next point of one stream.
+//!
+//! A step uploads a bounded amount, and leaves a partial point if that was not all. So no stream keeps the others waiting, cleaning is
+//! not held up for long, and a first backup goes on behind a restart.
+
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use prost::Message as _;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+
+use super::archive::Archive;
+use super::export::{Capture, Messages, Place, Shards, Slice, Task, ask, write_item};
+use super::names::{Folder, PointKind, PointName};
+use super::point::{Chunk, Object, Point, chunks_to_keep, gaps};
+use super::{Error, Result, expiry, now};
+use crate::base::clock::Time;
+use crate::jetstream::api::time::WireTime;
+use crate::storage::shared::{Identity, Item};
+use crate::storage::store::Hold;
+use crate::storage::stream::Live;
+
+const CHUNK_BYTES: usize = 8 << 20;
+const STEP_BYTES: usize = 256 << 20;
+/// Objects of all streams that are being filled or uploaded, beside those that one slice of messages completes.
+const BUFFERS: usize = 6;
+/// A part ends behind one in so many items. Their names decide, so a change leaves the other parts as they are.
+const PART_ITEMS: u64 = 4096;
+
+/// What all steps share.
+pub(super) struct Context {
+    pub(super) archive: Archive,
+    pub(super) shards: Arc<dyn Shards>,
+    pub(super) retention_ns: i64,
+    buffers: Arc<Semaphore>,
+}
+
+/// A stream that is served here.
+#[derive(Clone, Debug)]
+pub(super) struct Stream {
+    pub(super) folder: Folder,
+    pub(super) identity: Identity,
+    pub(super) shard: usize,
+    pub(super) place: Place,
+}
+
+/// Where the backup of a stream stands.
+pub(super) struct Chain {
+    /// The last name among its points.
+    newest: Option<PointName>,
+    /// What the next point builds on.
+    base: Option<Base>,
+    /// When one of its points expires.
+    pub(super) expires_at: Option<Time>,
+}
+
+struct Base {
+    name: PointName,
+    point: Point,
+    live: Live,
+}
+
+/// The uploads for one point.
+struct Uploads<'a> {
+    context: &'a Rc<Context>,
+    stream: &'a Stream,
+    time: Time,
+    under_way: JoinSet<Result<()>>,
+    bytes: usize,
+}
+
+impl Context {
+    pub(super) fn new(archive: Archive, shards: Arc<dyn Shards>, retention_ns: i64) -> Self {
+        Self { archive, shards, retention_ns, buffers: Arc::new(Semaphore::new(BUFFERS)) }
+    }
+
+    async fn buffer(&self) -> OwnedSemaphorePermit {
+        self.buffers.clone().acquire_owned().await.expect("it is never closed")
+    }
+}
+
+impl Chain {
+    /// A last point that cannot be built on is left as it is, and the next one has all messages again.
+    pub(super) async fn load(context: &Context, Stream { folder, identity, .. }: &Stream) -> Result<Self> {
+        let names = context.archive.points(folder).await?;
+        let mut base = None;
+        if let Some(&name) = names.iter().rfind(|name| name.kind != PointKind::Deleted) {
+            match context.archive.point(folder, name).await {
+                Ok((point, true)) => base = Live::decode(&point.live).map(|live| Base { name, point, live }),
+                Ok((_, false)) => tracing::info!("Backup: {} is written anew, for another key", describe(identity)),
+                Err(error @ Error::Failed(_)) => return Err(error),
+                Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(identity)),
+            }
+        }
+        Ok(Self { newest: names.last().copied(), base, expires_at: expiry::next(&names, context.retention_ns) })
+    }
+
+    /// That of the stream as the archive has it.
+    pub(super) fn fingerprint(&self) -> Option<u64> {
+        let base = self.base.as_ref().filter(|it| it.name.kind == PointKind::Complete && Some(it.name) == self.newest);
+        base.map(|base| base.point.fingerprint)
+    }
+
+    pub(super) fn forget_base(&mut self) {
+        self.base = None;
+    }
+
+    /// Writes a point. If that is complete, it has all from before the returned time.
+    pub(super) async fn step(&mut self, context: &Rc<Context>, stream: &Stream) -> Result<Option<Instant>> {
+        let (archive, folder) = (&context.archive, &stream.folder);
+        archive.prepare(&folder.source).await?;
+        // Somebody may have emptied the archive.
+        if let Some(base) = &self.base
+            && !archive.has(&folder.point(base.name)).await?
+        {
+            *self = Self::load(context, stream).await?;
+        }
+        let begun = Instant::now();
+        let (Capture { description, fingerprint, state, live, hold, .. }, mut chunks) =
+            self.capture(context, stream).await?;
+        let time = now().max(self.newest.map_or(0, |name| name.time + 1));
+        let mut uploads = Uploads { context, stream, time, under_way: JoinSet::new(), bytes: 0 };
+        chunks.retain(|chunk| live.count(chunk.seqs()) > 0);
+        chunks.extend(uploads.add_messages(hold, Vec::from_iter(gaps(&chunks, &live))).await?);
+        chunks.sort_by_key(|chunk| chunk.first);
+        let is_complete = gaps(&chunks, &live).next().is_none();
+        let known = self.base.as_ref().map_or(&[][..], |base| &base.point.parts);
+        let parts = if is_complete { uploads.add_items(description.items, known).await? } else { known.to_vec() };
+        uploads.finish().await?;
+
+        let point = Point {
+            account: stream.identity.account.clone(),
+            name: stream.identity.name.clone(),
+            created: description.created,
+            config: description.config,
+            positions: description.positions,
+            live: live.encode(),
+            last_time: state.last_time,
+            bytes: state.bytes,
+            fingerprint,
+            chunks,
+            parts,
+        };
+        // A partial point is replaced by its child.
+        let partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);
+        let parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
+        let name = PointName { time, parent, kind: if is_complete { PointKind::Complete } else { PointKind::Partial } };
+        archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
+        if let Some(partial) = partial {
+            // If it stays, it expires like any other.
+            let _ = archive.delete(&[folder.point(partial)]).await;
+        }
+        if is_complete && self.newest.is_some() {
+            self.expires_at.get_or_insert(expiry::due(time, context.retention_ns));
+        }
+        (self.newest, self.base) = (Some(name), Some(Base { name, point, live }));
+        Ok(is_complete.then_some(begun))
+    }
+
+    /// Also returns the chunks that are taken over.
+    async fn capture(&mut self, context: &Context, stream: &Stream) -> Result<(Capture, Vec<Chunk>)> {
+        let capture = async |after, anchor| {
+            ask(&*context.shards, stream.shard, |answer| Task::Capture { place: stream.place, after, anchor, answer })
+                .await
+        };
+        if let Some(Base { name, point, live }) = &self.base {
+            let is_complete = name.kind == PointKind::Complete;
+            let kept = if is_complete { chunks_to_keep(&point.chunks, live) } else { point.chunks.clone() };
+            let after = gaps(&kept, live).next().map_or(live.last(), |gap| gap.start() - 1);
+            let captured = capture(after, live.last()).await?;
+            if captured.live.may_follow(live) && captured.anchor_time <= point.last_time {
+                return Ok((captured, kept));
+            }
+            tracing::warn!(
+                "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
+                describe(&stream.identity),
+                WireTime(Some(name.time)).text()
+            );
+            self.base = None;
+        }
+        Ok((capture(0, 0).await?, Vec::new()))
+    }
+}
+
+impl Uploads<'_> {
+    /// Uploads the messages with these numbers, or the first of them.
+    async fn add_messages(&mut self, mut hold: Hold, ranges: Vec<RangeInclusive<u64>>) -> Result<Vec<Chunk>> {
+        let (mut chunks, &Stream { shard, place, .. }) = (Vec::new(), self.stream);
+        for seqs in ranges {
+            let (mut filling, mut buffer) = (Messages::default(), None);
+            loop {
+                let task = |answer| Task::Read(place, hold, seqs.clone(), answer);
+                let Slice { hold: rest, messages, is_last } = ask(&*self.context.shards, shard, task).await?;
+                hold = rest;
+                filling.append(messages);
+                if buffer.is_none() && (!is_last || !self.under_way.is_empty()) {
+                    buffer = Some(self.context.buffer().await);
+                }
+                if filling.bytes.len() >= CHUNK_BYTES || is_last && filling.count > 0 {
+                    let Messages { bytes, count, first, last } = std::mem::take(&mut filling);
+                    let object = Object::new(self.time, &bytes);
+                    self.begin(object, bytes, buffer.take())?;
+                    chunks.push(Chunk { object, first, last, count });
+                }
+                if self.bytes >= STEP_BYTES {
+                    return Ok(chunks);
+                }
+                if is_last {
+                    break;
+                }
+            }
+        }
+        Ok(chunks)
+    }
+
+    /// Uploads the parts that are not `known`, and returns all.
+    async fn add_items(&mut self, items: impl Iterator<Item = Item>, known: &[Object]) -> Result<Vec<Object>> {
+        let known = HashMap::<_, _>::from_iter(known.iter().map(|object| (object.digest(), *object)));
+        let (mut parts, mut content, mut items) = (Vec::new(), Vec::new(), items.peekable());
+        while let Some(item) = items.next() {
+            write_item(&mut content, &item);
+            let hash = xxhash_rust::xxh3::xxh3_64_with_seed(&item.key, xxhash_rust::xxh3::xxh3_64(&item.name));
+            if !hash.is_multiple_of(PART_ITEMS) && content.len() < CHUNK_BYTES && items.peek().is_some() {
+                continue;
+            }
+            let (object, content) = (Object::new(self.time, &content), std::mem::take(&mut content));
+            let former = known.get(&object.digest()).copied();
+            if former.is_none() {
+                let buffer = if parts.is_empty() { None } else { Some(self.context.buffer().await) };
+                self.begin(object, content, buffer)?;
+            }
+            parts.push(former.unwrap_or(object));
+            tokio::task::yield_now().await;
+        }
+        Ok(parts)
+    }
+
+    /// Fails if an earlier one has.
+    fn begin(&mut self, object: Object, content: Vec<u8>, buffer: Option<OwnedSemaphorePermit>) -> Result<()> {
+        std::iter::from_fn(|| self.under_way.try_join_next()).try_for_each(|it| it.expect("no upload is aborted"))?;
+        let (context, folder) = (self.context.clone(), self.stream.folder.clone());
+        self.bytes += content.len();
+        self.under_way.spawn_local(async move {
+            let outcome = context.archive.put(&folder.source, &folder.data(object.name()), content).await;
+            drop(buffer);
+            outcome
+        });
+        Ok(())
+    }
+
+    async fn finish(mut self) -> Result<()> {
+        while let Some(outcome) = self.under_way.join_next().await {
+            outcome.expect("no upload is aborted")?;
+        }
+        Ok(())
+    }
+}
+
+/// For the log.
+pub(super) fn describe(Identity { account, name, .. }: &Identity) -> String {
+    format!("'{} > {}'", account.escape_debug(), name.escape_debug())
+}

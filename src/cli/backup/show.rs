@@ -1,0 +1,74 @@
+//! `leat backup list` and `leat backup verify`.
+
+use std::io::{self, Write as _};
+use std::rc::Rc;
+
+use futures_util::{StreamExt as _, stream};
+use indicatif::HumanBytes;
+use serde_json::json;
+
+use super::{Progress, title};
+use crate::backup::archive::Archive;
+use crate::backup::catalog::{Catalog, Found};
+use crate::backup::contents::Contents;
+use crate::base::clock::Time;
+use crate::cli::remote::error::Result;
+use crate::cli::store_tool::describe::count;
+use crate::jetstream::api::time::WireTime;
+
+/// Streams that are read at once.
+pub(super) const STREAMS_MAX: usize = 4;
+
+fn text(time: Time) -> String {
+    WireTime(Some(time)).text()
+}
+
+/// What a point has, in words.
+pub(super) fn summary(found: &Found) -> String {
+    format!(
+        "{}, {}, as of {}",
+        count(found.live.messages(), "message"),
+        HumanBytes(found.point.bytes),
+        text(found.time)
+    )
+}
+
+pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
+    for found @ Found { folder, point, live, .. } in &catalog.streams {
+        let line = if as_json {
+            let entry = json!({
+                "source": folder.source.to_string(), "account": point.account, "stream": point.name,
+                "messages": live.messages(), "bytes": point.bytes, "last_seq": live.last(), "time": text(found.time),
+                "points": found.points, "first_time": text(found.first_time), "deleted": found.is_deleted,
+            });
+            entry.to_string()
+        } else {
+            let (points, since) = (count(found.points as u64, "point"), text(found.first_time));
+            let deleted = if found.is_deleted { " (deleted)" } else { "" };
+            format!("{}  {}{deleted}: {}; {points} since {since}", folder.source, title(found), summary(found))
+        };
+        match writeln!(io::stdout(), "{line}") {
+            // The reader may be `head`, and gone.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
+            written => written.map_err(|error| format!("cannot print: {error}"))?,
+        }
+    }
+    Progress::new(catalog, []).end()
+}
+
+pub(super) async fn verify(archive: &Rc<Archive>, catalog: &Catalog) -> Result<()> {
+    let progress = Progress::new(catalog, &catalog.streams);
+    if catalog.streams.is_empty() {
+        progress.fail("there is nothing to verify");
+    }
+    let read = async |found| -> Result<String> {
+        let mut contents = Contents::new(archive, found);
+        while let Some(bytes) = contents.next(|_| ()).await? {
+            progress.bar.inc(bytes);
+        }
+        Ok(format!("sound: {}", summary(found)))
+    };
+    let each = async |found| progress.tell(found, read(found).await);
+    stream::iter(&catalog.streams).for_each_concurrent(STREAMS_MAX, each).await;
+    progress.end()
+}

@@ -1,0 +1,50 @@
+//! A stream as the continuous backup gets it. Its items are the entries that a [snapshot](super::backup) has beside the messages.
+
+use super::mqtt::archive::note_item;
+use super::{Context, Home};
+use crate::jetstream::api::archive::CONSUMERS;
+use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
+use crate::storage::log::StreamId;
+use crate::storage::shared::{Description, Identity, Item};
+
+impl Home {
+    /// See [`JetStream::identify`](crate::jetstream::JetStream::identify).
+    pub(in crate::jetstream) fn identify(&self, of: StreamId) -> Option<(Identity, Option<u64>)> {
+        let entry = self.streams.get(of).filter(|entry| !entry.is_channel && !entry.recorded.is_restoring)?;
+        // Streams that were restored from one backup differ in their salt.
+        let id = entry.recorded.number.unwrap_or(entry.created as u64 ^ entry.recorded.salt.unwrap_or(0));
+        let identity = Identity { account: entry.account_name.to_string(), name: entry.config.name.clone(), id };
+        Some((identity, entry.account.map(|_| self.mqtt.revision(of))))
+    }
+
+    pub(in crate::jetstream) fn describe_for_backup(
+        &self,
+        context: &mut Context<'_>,
+        of: StreamId,
+    ) -> Option<Description> {
+        let entry = self.streams.get(of)?;
+        let progress = context.store.progress_of_consumers(context.now, of);
+        let consumers = self.consumers.archive(context, of, progress).into_iter();
+        let consumers =
+            consumers.map(|(name, value)| Item { name: [CONSUMERS, name.as_bytes()].concat(), key: Vec::new(), value });
+        let mut records = entry.config.is_session_store().then(|| self.mqtt.notes.freeze(&context.store, of));
+        let records = std::iter::from_fn(move || records.as_mut()?.pop().map(|(key, value)| note_item(key, value)));
+        let positions = entry.intake.sourcers.positions(context.draft(of).last_seq());
+        const PLAIN: &str = "plain strings and numbers always serialise";
+        Some(Description {
+            created: entry.shown_created(),
+            config: serde_json::to_vec(&self.archived_config(context, of)).expect(PLAIN),
+            positions: serde_json::to_vec(&positions).expect(PLAIN),
+            items: Box::new(consumers.chain(records.flatten())),
+        })
+    }
+
+    /// A stream that keeps all messages for consumers that it lacks must not drop them when it is restored.
+    pub(super) fn archived_config(&self, context: &Context<'_>, of: StreamId) -> StreamConfig {
+        let mut config = StreamConfig::clone(&self.streams[of].config);
+        if self.streams.has_deferred_interest(context, of) {
+            config.retention = RetentionPolicy::Limits;
+        }
+        config
+    }
+}

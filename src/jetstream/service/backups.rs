@@ -1,0 +1,36 @@
+//! What the continuous backup needs to know of streams. A log is named by its place among those of the shard.
+
+use super::JetStream;
+use crate::base::clock::Clock;
+use crate::jetstream::cluster::Mode;
+use crate::jetstream::home::{Context, StoreView};
+use crate::shard::service::Outbox;
+use crate::storage::log::StreamId;
+use crate::storage::shared::{Description, Identity, SharedLog};
+
+/// The streams of a cluster, behind something that changes whenever one comes or goes.
+pub(in crate::jetstream) type Inventory<'a> = ((u64, usize), Box<dyn Iterator<Item = Identity> + 'a>);
+
+impl JetStream {
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.server.membership.mode == Mode::Standalone
+    }
+
+    /// On the catalog's shard: the id of the cluster, and on its meta leader the streams.
+    pub(crate) fn cluster_for_backup(&self) -> Option<(u32, Option<Inventory<'_>>)> {
+        self.cluster.as_ref()?.inventory()
+    }
+
+    /// With a revision if the stream is served here: that changes with what the store does not show as messages or consumers.
+    pub(crate) fn identify(&self, log: usize, of: StreamId) -> Option<(Identity, Option<u64>)> {
+        self.homes[log].identify(of)
+    }
+
+    pub(crate) fn describe(&self, now: &Clock, place: usize, log: &mut SharedLog, of: StreamId) -> Option<Description> {
+        // Nothing is sent or drawn.
+        let (out, random) = (&mut Outbox::default(), &mut fastrand::Rng::with_seed(0));
+        let (store, groups) = (StoreView::new(&mut log.store), &mut log.groups);
+        let context = &mut Context { now, store, groups, proof: log.proof, server: &self.server, out, random };
+        self.homes[place].describe_for_backup(context, of)
+    }
+}

@@ -1,0 +1,255 @@
+//! A shard's part of the backup: it carries out the [tasks](crate::backup::export) of that thread, a little in each turn.
+
+use std::collections::VecDeque;
+use std::ops::{Bound, RangeInclusive};
+
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::backup::export::{Answer, Capture, Existing, Listed, Messages, Place, Slice, Task, Version};
+use crate::backup::names::{Protocol, Source};
+use crate::base::clock::Clock;
+use crate::jetstream::JetStream;
+use crate::shard::service::Due;
+use crate::storage::log::StreamId;
+use crate::storage::shared::{Description, Identity, SharedLog};
+use crate::storage::store::{Got, Hold, StateQuery, Store};
+use crate::storage::stream::Lookup;
+use crate::streaming::Streaming;
+
+/// Streams and consumers in one page of a listing.
+const PAGE_PLACES: usize = 512;
+/// What is copied out in one turn, with so many bytes more for each message.
+const TURN_BYTES: usize = 256 << 10;
+const MESSAGE_BYTES: usize = 64;
+const SLICE_BYTES: usize = 1 << 20;
+/// How often a task is tried that waits for a commit or a read.
+const POLL_NS: i64 = 1_000_000;
+const GONE: &str = "it is no longer served here";
+
+#[derive(Debug)]
+pub(super) struct Exports {
+    instance: u64,
+    /// The one whose turn is next comes first.
+    jobs: VecDeque<(Place, Job)>,
+}
+
+/// What the tasks look at.
+pub(super) struct Services<'a> {
+    pub(super) now: &'a Clock,
+    pub(super) logs: &'a mut [SharedLog],
+    pub(super) jetstream: Option<&'a JetStream>,
+    pub(super) streaming: Option<&'a Streaming>,
+}
+
+/// A task that takes several turns.
+#[derive(Debug)]
+enum Job {
+    Capture(Box<Capturing>),
+    Read(Box<Reading>),
+}
+
+#[derive(Debug)]
+struct Capturing {
+    description: Description,
+    fingerprint: u64,
+    after: u64,
+    anchor: u64,
+    query: StateQuery,
+    answer: Answer<Capture>,
+}
+
+#[derive(Debug)]
+struct Reading {
+    hold: Hold,
+    seqs: RangeInclusive<u64>,
+    messages: Messages,
+    answer: Answer<Slice>,
+}
+
+impl Exports {
+    pub(super) fn new() -> Self {
+        // Not from the thread's generator, which decides the runs of the simulator.
+        Self { instance: getrandom::u64().unwrap_or_default(), jobs: VecDeque::new() }
+    }
+
+    /// Whoever has asked may have given up, so no answer is sure to arrive.
+    pub(super) fn take(&mut self, services: &mut Services<'_>, task: Task) {
+        match task {
+            Task::Sources(known, answer) => _ = answer.send(Ok(services.sources(known))),
+            Task::List(after, answer) => _ = answer.send(Ok(self.list(services, after))),
+            Task::Capture { place, after, anchor, answer } => {
+                let fingerprint =
+                    (place.instance == self.instance).then(|| services.listed(place)?.fingerprint).flatten();
+                let Some((fingerprint, description)) = fingerprint.and_then(|it| Some((it, services.describe(place)?)))
+                else {
+                    return drop(answer.send(Err(GONE.to_owned())));
+                };
+                let job = Capturing { description, fingerprint, after, anchor, query: StateQuery::default(), answer };
+                self.jobs.push_back((place, Job::Capture(Box::new(job))));
+            }
+            Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(GONE.to_owned())),
+            Task::Read(place, mut hold, seqs, answer) => {
+                hold.skip_below(*seqs.start());
+                self.jobs.push_back((
+                    place,
+                    Job::Read(Box::new(Reading { hold, seqs, messages: Messages::default(), answer })),
+                ));
+            }
+        }
+    }
+
+    fn list(&self, services: &Services<'_>, after: Option<Place>) -> (Vec<Listed>, Option<Place>) {
+        let (mut page, mut places) = (Vec::new(), 0);
+        for (log, SharedLog { store, .. }) in services.logs.iter().enumerate().skip(after.map_or(0, |it| it.log)) {
+            let from = after.filter(|it| it.log == log).map_or(Bound::Unbounded, |it| Bound::Excluded(it.of));
+            for of in store.streams.ids_from(from) {
+                let place = Place { instance: self.instance, log, of };
+                page.extend(services.listed(place));
+                places += 1 + store.consumer_count(of);
+                if places >= PAGE_PLACES {
+                    return (page, Some(place));
+                }
+            }
+        }
+        (page, None)
+    }
+
+    /// Comes before the stores have their turn, in which they begin the reads.
+    #[inline]
+    pub(super) fn turn(&mut self, now: &Clock, logs: &mut [SharedLog], due: &mut Due) {
+        if !self.jobs.is_empty() {
+            due.again |= self.go_on(now, logs);
+            let poll = (!self.jobs.is_empty()).then(|| now.tick() + POLL_NS);
+            due.deadline = due.deadline.into_iter().chain(poll).min();
+        }
+    }
+
+    /// Returns whether there was more to do than one turn takes.
+    fn go_on(&mut self, now: &Clock, logs: &mut [SharedLog]) -> bool {
+        let mut left = TURN_BYTES;
+        for _ in 0..self.jobs.len() {
+            let (place, job) = self.jobs.pop_front().expect("they were counted");
+            let store = &mut logs[place.log].store;
+            let waiting = match job {
+                Job::Capture(job) => job.attempt(now, store, place.of).map(Job::Capture),
+                Job::Read(job) => job.attempt(store, &mut left).map(Job::Read),
+            };
+            self.jobs.extend(waiting.map(|job| (place, job)));
+            if left == 0 {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+impl Capturing {
+    /// Returns itself if it has to wait.
+    fn attempt(mut self: Box<Self>, now: &Clock, store: &mut Store, of: StreamId) -> Option<Box<Self>> {
+        let state = match store.reported_state(now, of, false, &mut self.query) {
+            Ok(Some(state)) => state,
+            Ok(None) => return (!self.answer.is_closed()).then_some(self),
+            Err(_) => return self.answer.send(Err(GONE.to_owned())).ok().and(None),
+        };
+        let mut anchor_time = None;
+        if let Lookup::Found { seq, .. } = store.stream(of)?.prev(self.anchor)
+            && store.get(of, seq, |message| anchor_time = Some(message.time)) == Ok(Got::Later)
+        {
+            return (!self.answer.is_closed()).then_some(self);
+        }
+        let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
+        let Self { description, fingerprint, answer, .. } = *self;
+        let _ = answer.send(Ok(Capture { description, fingerprint, state, live, anchor_time, hold }));
+        None
+    }
+}
+
+impl Reading {
+    /// Returns itself if it has to wait, or if nothing is `left` of the turn.
+    fn attempt(mut self: Box<Self>, store: &mut Store, left: &mut usize) -> Option<Box<Self>> {
+        let is_last = loop {
+            let is_last = self.hold.next_seq().is_none_or(|seq| seq > *self.seqs.end());
+            if is_last || self.messages.bytes.len() >= SLICE_BYTES {
+                break Ok(is_last);
+            }
+            let before = self.messages.bytes.len();
+            match store.reader().next_held(&mut self.hold, |message| self.messages.push(message)) {
+                Ok(Got::Message) => *left = left.saturating_sub(self.messages.bytes.len() - before + MESSAGE_BYTES),
+                Ok(Got::Later) => return (!self.answer.is_closed()).then_some(self),
+                Ok(Got::Unreadable(error)) => break Err(error.to_string()),
+                Ok(Got::Nothing) | Err(_) => break Err(GONE.to_owned()),
+            }
+            if *left == 0 {
+                return Some(self);
+            }
+        };
+        let Self { hold, messages, answer, .. } = *self;
+        let _ = answer.send(is_last.map(|is_last| Slice { hold, messages, is_last }));
+        None
+    }
+}
+
+impl Services<'_> {
+    fn sources(&self, known: Option<Version>) -> Vec<(Source, Existing)> {
+        let of_store = |protocol| (Source::new(protocol, &self.logs[0].store.log().store_id().0[..8]), Existing::Here);
+        let of_jetstream = self.jetstream.and_then(|jetstream| {
+            if jetstream.is_standalone() {
+                return Some(of_store(Protocol::JetStream));
+            }
+            let (cluster, directory) = jetstream.cluster_for_backup()?;
+            let existing = match directory {
+                None => Existing::Unknown,
+                Some((version, _)) if Some(version) == known => Existing::Unchanged,
+                Some((version, streams)) => Existing::Listed { version, streams: streams.collect() },
+            };
+            Some((Source::new(Protocol::JetStream, &cluster.to_be_bytes()), existing))
+        });
+        let of_streaming = self.streaming.and_then(|streaming| {
+            if streaming.node_id().is_none() {
+                return Some(of_store(Protocol::Streaming));
+            }
+            // Each node has all channels.
+            let (cluster, is_leader) = streaming.cluster_for_backup()?;
+            let existing = if is_leader { Existing::Here } else { Existing::Unknown };
+            Some((Source::new(Protocol::Streaming, &cluster.to_be_bytes()), existing))
+        });
+        of_jetstream.into_iter().chain(of_streaming).collect()
+    }
+
+    /// `None` for a stream of no protocol that runs here.
+    fn listed(&self, place @ Place { log, of, .. }: Place) -> Option<Listed> {
+        let store = &self.logs[log].store;
+        let listed = |protocol, (identity, revision): (Identity, Option<u64>)| {
+            let fingerprint = revision.and_then(|revision| fingerprint(store, of, revision));
+            Listed { place, protocol, identity, fingerprint }
+        };
+        let channel =
+            self.streaming.and_then(|it| it.identify(log, store, of)).map(|it| listed(Protocol::Streaming, it));
+        channel.or_else(|| Some(listed(Protocol::JetStream, self.jetstream?.identify(log, of)?)))
+    }
+
+    fn describe(&mut self, Place { log, of, .. }: Place) -> Option<Description> {
+        let channel = self.streaming.and_then(|it| it.describe(log, &self.logs[log].store, of));
+        channel.or_else(|| self.jetstream?.describe(self.now, log, &mut self.logs[log], of))
+    }
+}
+
+/// `revision` stands for what only its protocol sees change.
+fn fingerprint(store: &Store, of: StreamId, revision: u64) -> Option<u64> {
+    let (stream, mut hasher) = (store.stream(of)?, Xxh3::new());
+    let mut add = |meta: Option<&[u8]>, numbers: &[u64]| {
+        hasher.update(meta.unwrap_or_default());
+        numbers.iter().for_each(|number| hasher.update(&number.to_le_bytes()));
+    };
+    add(
+        store.stream_meta(of),
+        &[revision, stream.last_seq(), stream.messages(), stream.last_time().unwrap_or(0) as u64],
+    );
+    for key in store.consumers(of) {
+        let info = store.consumer(key)?.info();
+        let numbers =
+            [info.delivered.consumer_seq, info.delivered.stream_seq, info.ack_floor.stream_seq, info.num_ack_pending];
+        add(store.consumer_meta(key), &numbers);
+    }
+    Some(hasher.digest())
+}

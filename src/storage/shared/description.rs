@@ -1,0 +1,37 @@
+//! What a protocol says of its streams for a backup.
+
+use crate::base::clock::Time;
+
+/// Which stream one is.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    /// For a channel, the cluster id of NATS Streaming.
+    pub(crate) account: String,
+    pub(crate) name: String,
+    /// The same on all replicas, and another for each stream that has had the name.
+    pub(crate) id: u64,
+}
+
+/// All of a stream but its messages.
+pub(crate) struct Description {
+    pub(crate) created: Time,
+    /// Both are JSON, or empty.
+    pub(crate) config: Vec<u8>,
+    pub(crate) positions: Vec<u8>,
+    /// In an order that stays from one time to the next. Another thread goes through them.
+    pub(crate) items: Box<dyn Iterator<Item = Item> + Send>,
+}
+
+/// A consumer, or a record of MQTT. The protocol says what it is by the `name`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Item<T = Vec<u8>> {
+    pub(crate) name: T,
+    pub(crate) key: T,
+    pub(crate) value: T,
+}
+
+impl std::fmt::Debug for Description {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Description").field("created", &self.created).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,35 @@
+//! Channels of NATS Streaming.
+
+use super::{Archive, SYSTEM, back_up};
+use crate::streaming::stan::{Stan, await_pending, sequences, streaming, streaming_on_files, texts};
+use crate::streaming::wire::Start;
+use crate::support::config::Config;
+
+#[test]
+fn a_channel_comes_back_with_its_numbers_and_its_durable_subscription() {
+    let archive = Archive::directory();
+    let config = Config::new(&format!("{SYSTEM}{}", archive.block("")));
+    let origin = streaming_on_files(2).args(&["-c", config.path(), "--max_msgs", "4"]).start();
+    let mut stan = Stan::connect(&origin, "c");
+    stan.publish_numbers("orders", 1..=5);
+    let request = stan.wants("orders").durable("d").at(Start::First);
+    let subscription = stan.subscribe(&request);
+    let former = stan.take_messages(&subscription, 4);
+    [2, 4].into_iter().for_each(|seq| stan.ack(&subscription, seq));
+    await_pending(&origin, &subscription, 2);
+    back_up(&origin);
+
+    let store = config.dir.path().join("restored").display().to_string();
+    let restore = format!("restore --store_dir {store}");
+    assert!(archive.run(&restore, 0).contains("channel orders: restored: 4 messages"));
+    assert!(archive.run(&restore, 0).contains("there already"));
+    let target = streaming(2).args(&["-st", "file", "-dir", &store]).start();
+    let mut stan = Stan::connect(&target, "c");
+    let request = stan.wants("orders").durable("d");
+    let subscription = stan.subscribe(&request);
+    stan.publish_numbers("orders", [6]);
+    let all = stan.take_messages(&subscription, 3);
+    assert_eq!(sequences(&all), [3, 5, 6]);
+    assert_eq!(texts(&all), ["m3", "m5", "m6"]);
+    assert_eq!(all[0].timestamp, former[1].timestamp);
+}

@@ -1,0 +1,92 @@
+//! Three servers that write to one archive.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::thread;
+
+use serde_json::{Value, json};
+
+use super::{Archive, back_up};
+use crate::support::cluster::{Caller, Cluster, ELECTION};
+use crate::support::wait_until;
+
+/// Checks that the text of each message is its number, and returns how many there are.
+fn count_numbers(caller: &mut Caller, stream: &str) -> u64 {
+    let state = caller.expect(&format!("STREAM.INFO.{stream}"), &Value::Null)["state"].take();
+    assert_eq!(state["messages"], state["last_seq"]);
+    let last = state["last_seq"].as_u64().expect("a number");
+    for seq in 1..=last {
+        let got = caller.expect(&format!("STREAM.MSG.GET.{stream}"), &json!({"seq": seq}));
+        assert_eq!(got["message"]["data"], data_encoding::BASE64.encode(seq.to_string().as_bytes()));
+    }
+    last
+}
+
+#[test]
+fn all_up_to_the_last_interval_outlasts_the_loss_of_all_servers_under_load() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1, 2, 1], |_, settings| settings.top += &archive.block("interval: 100ms"));
+    let mut caller = cluster.caller(0);
+    caller.expect("STREAM.CREATE.R", &json!({"name": "R", "num_replicas": 3}));
+    caller.expect(
+        "CONSUMER.CREATE.R.C",
+        &json!({"stream_name": "R", "config": {"durable_name": "C", "num_replicas": 3}}),
+    );
+    caller.expect("STREAM.CREATE.P", &json!({"name": "P"}));
+    (1..=10).for_each(|nth| _ = caller.store("P", &nth.to_string()));
+
+    let (acknowledged, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let covered = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Relaxed) {
+                let seq = acknowledged.load(Relaxed) + 1;
+                assert_eq!(caller.store("R", &seq.to_string()), seq);
+                acknowledged.store(seq, Relaxed);
+            }
+            // Some are under way when the servers end.
+            let last = acknowledged.load(Relaxed);
+            (last + 1..last + 500).for_each(|seq| _ = caller.send("R", &[], &seq.to_string()));
+        });
+        let rounds = [1, 2, 0].map(|leader| {
+            cluster.make_leader("R", leader);
+            let wanted = acknowledged.load(Relaxed) + 20;
+            let has_it = |stream: &Value| stream["stream"] == "R" && stream["messages"].as_u64() >= Some(wanted);
+            wait_until("the interval brings them", ELECTION, || archive.list().iter().any(has_it));
+            wanted
+        });
+        is_over.store(true, Relaxed);
+        rounds[2]
+    });
+    (0..3).for_each(|number| cluster.kill(number));
+    drop(cluster);
+
+    let again = Cluster::start(&[2, 1, 1]);
+    archive.run(&format!("restore --server {}", again.urls()), 0);
+    again.await_current("R");
+    let mut caller = again.caller(1);
+    assert!(count_numbers(&mut caller, "R") >= covered);
+    assert_eq!(count_numbers(&mut caller, "P"), 10);
+    caller.expect("CONSUMER.INFO.R.C", &Value::Null);
+
+    let single = super::Origin::start_with("jetstream { store_dir: store }");
+    archive.run(&format!("restore --server {} --account A --replicas 1", single.server.url()), 0);
+    let mut caller = Caller::new(single.server.requester());
+    assert!(count_numbers(&mut caller, "R") >= covered);
+    caller.expect("CONSUMER.INFO.R.C", &Value::Null);
+}
+
+#[test]
+fn a_stream_counts_as_deleted_when_it_is_and_not_while_its_server_is_away() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block("interval: 100ms"));
+    let mut caller = cluster.caller(0);
+    caller.expect("STREAM.CREATE.AWAY", &json!({"name": "AWAY"}));
+    caller.expect("STREAM.CREATE.GONE", &json!({"name": "GONE", "num_replicas": 3}));
+    cluster.await_current("GONE");
+    back_up(&cluster[0]);
+    cluster.kill(cluster.await_leader("AWAY"));
+    cluster.caller(cluster.await_meta_leader()).request("STREAM.DELETE.GONE", &Value::Null);
+    let deleted = || Vec::from_iter(archive.list().iter().map(|stream| stream["deleted"] == true));
+    wait_until("one is marked", ELECTION, || deleted().contains(&true));
+    assert_eq!(deleted(), [false, true]);
+}

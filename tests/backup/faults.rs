@@ -1,0 +1,119 @@
+//! An archive that is away or damaged, a store that has gone back, and keys.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::{Archive, Origin, SYSTEM, back_up, files_below, try_back_up};
+use crate::operation::metrics::Metrics;
+use crate::support::TIMEOUT;
+use crate::support::cluster::Snapshot;
+use crate::support::config::Config;
+
+#[test]
+fn publishers_go_on_while_the_archive_is_away_and_all_is_written_when_it_is_back_empty() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({}));
+    origin.fill("S", 5, 10);
+    back_up(&origin.server);
+    fs::remove_dir_all(archive.dir.path()).unwrap();
+    origin.fill("S", 5, 10);
+    let failed = try_back_up(&origin.server, &[]);
+    assert!(failed.code == Some(1) && failed.stderr.contains(&archive.url), "{}", failed.stderr);
+    assert_eq!(Metrics::of(&origin.server, "").sum("leat_backup_failing", ""), 1);
+    assert!(origin.server.get_json("/healthz")["warnings"].to_string().contains("backup fails"));
+
+    fs::create_dir(archive.dir.path()).unwrap();
+    back_up(&origin.server);
+    origin.server.await_stderr("Backup works again");
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
+fn damage_is_found_leaves_no_half_stream_and_is_made_good_by_a_full_backup() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({}));
+    origin.fill("S", 50, 200_000);
+    back_up(&origin.server);
+    let mut target = Origin::start_with("jetstream { store_dir: store }");
+    let restore = format!("restore --server {}", target.server.url());
+    for folder in ["data", "points"] {
+        let path = archive.objects(folder).pop().unwrap();
+        let mut content = fs::read(&path).unwrap();
+        content[30] ^= 1;
+        fs::write(&path, content).unwrap();
+        for line in ["backup verify", &restore] {
+            assert!(archive.run(line, 1).contains("is damaged"));
+        }
+        assert_eq!(target.api.expect("STREAM.NAMES", &json!({}))["total"], 0);
+        assert_eq!(try_back_up(&origin.server, &["--full"]).code, Some(0));
+        archive.run("backup verify", 0);
+    }
+    archive.run(&restore, 0);
+    assert_eq!(target.contents("S"), origin.contents("S"));
+}
+
+#[test]
+fn numbers_that_a_restored_volume_gives_again_are_written_again() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({}));
+    origin.fill("S", 2, 10);
+    origin.server.signal(libc::SIGTERM);
+    origin.server.wait_exit(TIMEOUT).unwrap();
+    let store = origin.server.dir().join("store");
+    let snapshot = Snapshot::of(&store);
+    origin.restart();
+    origin.fill("S", 2, 10);
+    back_up(&origin.server);
+    let (before, lost) = (jiff::Timestamp::now(), origin.contents("S"));
+
+    origin.server.kill();
+    snapshot.restore(&store);
+    origin.config.rewrite("jetstream { store_dir: store }");
+    origin.restart();
+    origin.fill("S", 3, 10);
+    origin.config.rewrite(&Origin::text(&archive, ""));
+    origin.restart();
+    back_up(&origin.server);
+    origin.server.await_stderr("has lost changes that its backup has");
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+    assert_eq!(archive.restored(&format!("--at {before}")).contents("S"), lost);
+}
+
+#[test]
+fn an_encrypted_store_gives_encrypted_objects() {
+    let mut archive = Archive::directory();
+    let text = |keys: &str| format!("jetstream {{ store_dir: store, {keys} }}\n{SYSTEM}{}", archive.block(""));
+    let mut origin = Origin::start_with(&text("key: first"));
+    origin.create("CONFIDENTIAL", &json!({}));
+    origin.api.ask("CONFIDENTIAL", "CONFIDENTIAL");
+    back_up(&origin.server);
+    origin.config.rewrite(&text("key: second, prev_key: first"));
+    origin.restart();
+    back_up(&origin.server);
+    for path in files_below(archive.dir.path()) {
+        assert!(!format!("{path:?}{}", fs::read(&path).unwrap().escape_ascii()).contains("CONFID"));
+    }
+    assert!(archive.run("backup verify", 1).contains("set LEAT_STORE_KEY"));
+    archive.variables.push(("LEAT_STORE_KEY", "second".to_owned()));
+    assert_eq!(archive.restored("").contents("CONFIDENTIAL"), origin.contents("CONFIDENTIAL"));
+}
+
+#[test]
+fn settings_that_cannot_work_are_refused() {
+    let _ = Archive::directory();
+    for (keys, reason) in [
+        ("interval: 60s", "needs a url"),
+        ("url: \"gs://bucket\"", "a directory, or s3://"),
+        ("url: \"s3://bucket\", endpoint: \"http://127.0.0.1:1\", access_key_id: id", "needs both"),
+        ("url: \"s3://bucket\", endpoint: \"http://id:key@127.0.0.1:1\"", "without a login"),
+        ("url: dir, region: north", "begins with s3://"),
+        ("url: dir, interval: 1h, retention: 60s", "a retention between"),
+    ] {
+        let tested = Config::new(&format!("leat {{ backup {{ {keys} }} }}")).test();
+        assert!(tested.code == Some(1) && tested.stderr.contains(reason), "{keys}: {}", tested.stderr);
+    }
+}

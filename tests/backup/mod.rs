@@ -1,0 +1,154 @@
+//! The continuous backup, and restores from it. Those of MQTT's sessions are in `mqtt::backups`.
+
+mod bucket;
+mod channels;
+mod cluster;
+mod faults;
+mod streams;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::config::Config;
+use crate::support::js_api::JsApi;
+use crate::support::{Finished, Server, run, run_with, skip_on_peer};
+
+/// Clients without credentials stay in the default account.
+pub(crate) const SYSTEM: &str = "accounts { SYS { users: [{user: SYS, password: x}] } }\nsystem_account: SYS\n";
+
+/// Where a backup goes, and what a command needs to read it.
+pub(crate) struct Archive {
+    url: String,
+    /// More keys of the block.
+    keys: String,
+    variables: Vec<(&'static str, String)>,
+    dir: TempDir,
+}
+
+/// A server that writes to an archive.
+struct Origin {
+    api: JsApi,
+    server: Server,
+    config: Config,
+}
+
+impl Archive {
+    pub(crate) fn directory() -> Self {
+        skip_on_peer("it has no continuous backup");
+        let dir = TempDir::new().expect("a temporary directory");
+        Self { url: dir.path().display().to_string(), keys: String::new(), variables: Vec::new(), dir }
+    }
+
+    /// For a configuration. Without an interval among the keys, only [`back_up`] writes anything during a test.
+    pub(crate) fn block(&self, keys: &str) -> String {
+        format!("\nleat {{ backup {{ url: {:?}\n{}\n{keys} }} }}\n", self.url, self.keys)
+    }
+
+    fn attempt(&self, line: &str) -> Finished {
+        let args = Vec::from_iter(line.split_whitespace().chain([&*self.url]));
+        run_with(&args, &Vec::from_iter(self.variables.iter().map(|(name, value)| (*name, &**value))))
+    }
+
+    /// Runs a command on it, and returns all that it says.
+    #[track_caller]
+    pub(crate) fn run(&self, line: &str, code: i32) -> String {
+        let Finished { code: ended, stdout, stderr } = self.attempt(line);
+        assert_eq!(ended, Some(code), "{line}: {stdout}{stderr}");
+        stdout + &stderr
+    }
+
+    fn list(&self) -> Vec<Value> {
+        let listed = self.attempt("backup list --json").stdout;
+        listed.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect()
+    }
+
+    /// A new server with what a restore into its store has made of these arguments.
+    fn restored(&self, arguments: &str) -> Origin {
+        let store = TempDir::new_in(self.dir.path()).expect("a temporary directory").keep();
+        self.run(&format!("restore --store_dir {} {arguments}", store.display()), 0);
+        let key = self.variables.iter().find(|(name, _)| *name == "LEAT_STORE_KEY");
+        let key = key.map(|(_, key)| format!("key: {key}")).unwrap_or_default();
+        Origin::start_with(&format!("jetstream {{ store_dir: {store:?}\n{key} }}"))
+    }
+
+    /// The files in the folders with this name.
+    fn objects(&self, folder: &str) -> Vec<PathBuf> {
+        let mut found = files_below(self.dir.path());
+        found.retain(|path| path.parent().is_some_and(|parent| parent.ends_with(folder)));
+        found.sort();
+        found
+    }
+}
+
+fn files_below(path: &Path) -> Vec<PathBuf> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().flat_map(|entry| files_below(&entry.path())).collect(),
+        Err(_) => vec![path.to_owned()],
+    }
+}
+
+impl Origin {
+    fn start(archive: &Archive, keys: &str) -> Self {
+        Self::start_with(&Self::text(archive, keys))
+    }
+
+    fn text(archive: &Archive, keys: &str) -> String {
+        format!("jetstream {{ store_dir: store }}\n{SYSTEM}{}", archive.block(keys))
+    }
+
+    fn start_with(text: &str) -> Self {
+        let config = Config::new(text);
+        let server = config.server().shards(2).monitor().start();
+        Self { api: JsApi::new(server.requester()), server, config }
+    }
+
+    fn restart(&mut self) {
+        self.server.restart_same_port();
+        self.api = JsApi::new(self.server.requester());
+    }
+
+    /// Its subjects are its name and all below that.
+    fn create(&mut self, name: &str, more: &Value) {
+        let mut config = more.clone();
+        config["subjects"] = json!([name, format!("{name}.>")]);
+        assert_eq!(self.api.create_stream(name, &config)["error"], Value::Null);
+    }
+
+    /// Stores messages that cannot be compressed.
+    fn fill(&mut self, subject: &str, count: usize, bytes: usize) {
+        for _ in 0..count {
+            let text = String::from_iter(std::iter::repeat_with(fastrand::alphanumeric).take(bytes));
+            assert_eq!(self.api.ask(subject, &text)["error"], Value::Null);
+        }
+    }
+
+    /// What clients see of a stream: its configuration, its state and each message.
+    fn contents(&mut self, stream: &str) -> Vec<Value> {
+        let mut info = self.api.expect(&format!("STREAM.INFO.{stream}"), &Value::Null);
+        let (mut seq, get) = (0, format!("STREAM.MSG.GET.{stream}"));
+        let next = || {
+            let message = self.api.request(&get, &json!({"seq": seq + 1, "next_by_subj": ">"}))["message"].take();
+            seq = message["seq"].as_u64()?;
+            Some(message)
+        };
+        ["created", "config", "state"]
+            .map(|part| info[part].take())
+            .into_iter()
+            .chain(std::iter::from_fn(next))
+            .collect()
+    }
+}
+
+fn try_back_up(server: &Server, flags: &[&str]) -> Finished {
+    run(&[&["backup", "now", "--server", &format!("SYS:x@{}", server.addr())], flags].concat())
+}
+
+/// Has a server with [`SYSTEM`], and its cluster, write what has changed.
+#[track_caller]
+pub(crate) fn back_up(server: &Server) {
+    let Finished { code, stdout, stderr } = try_back_up(server, &[]);
+    assert!(code == Some(0) && stdout.contains("complete"), "{stdout}{stderr}");
+}
