@@ -5,7 +5,6 @@
 
 use prost::Message as _;
 
-use super::confirmation::Confirmation;
 use super::{Assignment, Cluster, MetaContext, Mode, TAG};
 use crate::auth::AccountNo;
 use crate::jetstream::Server;
@@ -33,8 +32,10 @@ impl Cluster {
         let is_asked = passed.subject != lookup_subject(None) || self.answers_for_all(context);
         let (accounts, stream) = (&context.server.accounts, self.directory.find(&account, STREAM));
         let granted = accounts.with_streams(&account);
-        let is_kept = stream.is_some_and(|stream| self.may_be_served(stream));
-        if !is_asked || !self.knows_stores() || granted.is_none() && is_kept || passed.reply.is_empty() {
+        // A volume may be new or restored, and a store may be created while this server is cut off.
+        let knows_stores = self.membership.mode == Mode::Standalone || self.is_current(context.now, context.log);
+        let is_absent = knows_stores && stream.is_none_or(|stream| !self.may_be_served(stream));
+        if !is_asked || granted.is_none() && !is_absent || passed.reply.is_empty() {
             return;
         }
         let is_near = |id: &_| self.membership.cluster_of(*id) == self.membership.cluster_name;
@@ -46,18 +47,13 @@ impl Cluster {
         let verdict = Verdict { has_jetstream: granted.is_some(), replicas, knows_account };
         post(Letter::to(passed.account, passed.reply), &verdict.encode_to_vec());
         // The link asks for the same, and so hears of a refusal. But the API may be out of its reach.
-        if let Some(account) = granted.filter(|_| stream.is_none() && self.membership.mode == Mode::Clustered) {
+        if let Some(account) =
+            granted.filter(|_| stream.is_none() && knows_stores && self.membership.mode == Mode::Clustered)
+        {
             let call = format!("$JS.API.STREAM.CREATE.{STREAM}");
             let request = Letter { reply: UNHEARD, ..Letter::request(account, call.as_bytes()) };
             post(request, stream::config(replicas.into()).to_string().as_bytes());
         }
-    }
-
-    /// A volume may be new or restored. One that is to take over from nats-server knows that it has no store.
-    fn knows_stores(&self) -> bool {
-        self.membership.mode == Mode::Standalone
-            || self.replicas.has_been_current()
-            || self.replicas.confirmation == Confirmation::TimedOut && self.succession.needs_cluster()
     }
 
     /// It is not if a majority of its servers can be reached, and none of them has JetStream for its account.
