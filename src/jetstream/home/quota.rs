@@ -65,7 +65,7 @@ pub(super) struct Quota<'a> {
 }
 
 impl Quota<'_> {
-    /// For dead letters. Without it, a queue that has filled the quota could not get rid of the jobs that block it.
+    /// For dead letters, and so for restores. Without it, a queue that has filled the quota could not get rid of the jobs that block it.
     pub(super) fn with_overdraft(self) -> Self {
         let raised = |limit: Option<i64>| limit.map(|max| max.saturating_add(max / OVERDRAFT_PARTS));
         Self {

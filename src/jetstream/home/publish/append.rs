@@ -85,6 +85,8 @@ impl Writer<'_> {
         {
             let (quota, counted) = match origin {
                 Origin::DeadLetter => (quota.with_overdraft(), &[][..]),
+                // What an account had must come back.
+                Origin::Archive => (quota.with_overdraft(), all),
                 _ => (quota, all),
             };
             let sizes = counted.iter().map(|it| it.subject.len() + it.headers.len() + it.payload.len());
