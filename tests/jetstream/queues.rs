@@ -343,6 +343,29 @@ fn policies_serve_an_application_without_metadata_and_follow_a_reload() {
 }
 
 #[test]
+fn the_acknowledgement_of_a_publish_does_not_pass_for_that_of_a_letter() {
+    skip_on_peer("dead letters");
+    let config = Config::new("jetstream { store_dir: jetstream }\nno_system_account: true");
+    let server = config.server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("D", &json!({"max_msg_size": 10, "metadata": {"leat.dead_letters": "true"}}));
+    api.create_stream("S", &json!({"retention": "workqueue"}));
+    api.create_consumer("S", "C", &json!({"metadata": {"leat.dead_letter": "D"}}));
+    let mut onlooker = server.requester();
+    onlooker.subscribe("$LEAT.dead.to.*", "1");
+    api.store("S", 1);
+    let first = fetch_all(&mut api);
+    api.0.publish(&first[0], "+TERM");
+    let reply = onlooker.next_msg().reply.unwrap();
+    api.0.send(format!("PUB D {reply} 0\r\n\r\n"));
+    api.store("D", 1);
+    // The letter is tried again.
+    onlooker.messages_to_fence();
+    onlooker.next_msg();
+    assert_eq!([api.messages("S"), api.messages("D")], [1, 2]);
+}
+
+#[test]
 fn nobody_writes_into_a_target_by_the_way_of_dead_letters() {
     skip_on_peer("dead letters");
     let config = Config::new("jetstream { store_dir: jetstream }\nno_system_account: true");

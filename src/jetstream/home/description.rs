@@ -35,6 +35,7 @@ impl Home {
             created: entry.shown_created(),
             config: serde_json::to_vec(&self.archived_config(context, of)).expect(PLAIN),
             positions: serde_json::to_vec(&positions).expect(PLAIN),
+            ties: entry.intake.sourcers.ties().chain(self.consumers.ties(context.store.consumers(of))).collect(),
             items: Box::new(consumers.chain(records.flatten())),
         })
     }

@@ -18,8 +18,21 @@ pub(crate) struct Description {
     /// Both are JSON, or empty.
     pub(crate) config: Vec<u8>,
     pub(crate) positions: Vec<u8>,
+    pub(crate) ties: Vec<Tie>,
     /// In an order that stays from one time to the next. Another thread goes through them.
     pub(crate) items: Box<dyn Iterator<Item = Item> + Send>,
+}
+
+/// A stream counts on another one of its account to have got as far as `seq`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Tie {
+    #[prost(string, tag = 1)]
+    pub(crate) stream: String,
+    #[prost(uint64, tag = 2)]
+    pub(crate) seq: u64,
+    /// It has copied that message. Otherwise it has put a dead letter there.
+    #[prost(bool, tag = 3)]
+    pub(crate) is_origin: bool,
 }
 
 /// A consumer, or a record of MQTT. The protocol says what it is by the `name`.

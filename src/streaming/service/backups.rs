@@ -33,6 +33,7 @@ impl Streaming {
             created: created_at(meta),
             config: Vec::new(),
             positions: Vec::new(),
+            ties: Vec::new(),
             items: Box::new(items),
         })
     }

@@ -20,9 +20,10 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::publish::refusal_of;
 use crate::jetstream::home::table::Streams;
 use crate::jetstream::home::{Context, Timer, Timers};
-use crate::shard::service::{Interest, Letter, ServiceMessage, Subscription};
+use crate::shard::service::{Interest, Letter, Purpose, ServiceMessage, Subscription};
 use crate::storage::consumer::{Consumer, DeadLetter};
 use crate::storage::log::{Message, Pending};
+use crate::storage::shared::Tie;
 use crate::storage::store::{ConsumerKey, Got, ReadError, Store};
 use crate::storage::stream::RefusalReason;
 use crate::wire::dead_letters as wire;
@@ -78,6 +79,8 @@ struct Mover {
     due: Option<Tick>,
     failure: Option<Failure>,
     stored: u64,
+    /// The highest number that one of those has in the target.
+    last_copy: u64,
 }
 
 /// The last one, while [`Attempts::is_failing`].
@@ -105,6 +108,8 @@ struct Work<'a, 'b> {
 #[derive(Deserialize)]
 struct Answer {
     stream: String,
+    #[serde(default)]
+    seq: u64,
     error: Option<AnswerError>,
 }
 
@@ -177,6 +182,7 @@ impl Movers {
             due: None,
             failure: None,
             stored: 0,
+            last_copy: 0,
         };
         self.all.insert(key, mover);
     }
@@ -217,6 +223,21 @@ impl Consumers {
         }
     }
 
+    /// The targets to which the consumers of a stream have given letters since they were opened here.
+    pub(in crate::jetstream::home) fn ties(
+        &self,
+        keys: impl Iterator<Item = ConsumerKey>,
+    ) -> impl Iterator<Item = Tie> {
+        keys.filter_map(|key| {
+            let seq = self.queues.movers.all.get(&key)?.last_copy;
+            Some(Tie {
+                stream: self.queues.settings.get(&key)?.dead_letter.as_ref()?.to_string(),
+                seq,
+                is_origin: false,
+            })
+        })
+    }
+
     /// A target has answered.
     pub(in crate::jetstream::home) fn dead_letter_answered(
         &mut self,
@@ -231,7 +252,13 @@ impl Consumers {
         let is_served = streams.get(key.stream).is_some_and(|stream| !stream.intake.has_yielded);
         let Some(mut work) = self.work(context, streams, timers, key).filter(|_| is_served) else { return };
         let answer = serde_json::from_slice::<Answer>(mail.payload).ok().filter(|answer| answer.stream == work.target);
-        let Some(Answer { error, .. }) = answer else { return };
+        // Without a system account, clients see the reply subjects of letters, and can have acknowledgements sent there.
+        let is_of_target =
+            mail.source.purpose_in_cluster() == Some(Purpose::Request) || work.context.server.system_account.is_some();
+        let Some(Answer { seq: copy, error, .. }) = answer.filter(|it| is_of_target || it.error.is_some()) else {
+            return;
+        };
+        work.mover.last_copy = work.mover.last_copy.max(copy);
         let awaited = work.mover.unanswered.remove(&seq).map(|bytes| Attempt { bytes, seq });
         match (error, awaited) {
             (None, _) => work.stored(seq),

@@ -35,7 +35,7 @@ use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupHeader, Ttl};
 use crate::shard::routing::crossing::fast_batch_reply;
-use crate::shard::service::{Backpressure, Offer, ServiceMessage, Source, StreamOutcome};
+use crate::shard::service::{Backpressure, Letter, Offer, ServiceMessage, Source, StreamOutcome};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
@@ -379,6 +379,11 @@ impl Writer<'_> {
         answer.extend_from_slice(&entry.ack_head);
         answer.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
         answer.extend_from_slice(more);
+        if publish.is_dead_letter {
+            // No client can bring about a message with this purpose, whatever reply subject it names.
+            let letter = Letter::request(publish.account, publish.reply);
+            return self.agenda.answers.push_message(context, of, after, &letter, b"", answer);
+        }
         self.agenda.answers.push_ack(context, of, after, publish.account, publish.reply, answer);
     }
 

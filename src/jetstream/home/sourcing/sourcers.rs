@@ -23,6 +23,7 @@ use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::home::Context;
 use crate::jetstream::home::positions::{ArchivedPositions, InheritedSearch, Position};
 use crate::storage::log::Pending;
+use crate::storage::shared::Tie;
 
 /// Sourcers that earlier updates of one stream have retired. They add up where origins are out of reach or do not export
 /// the deletion; the consumers of further ones are left to the operator.
@@ -291,6 +292,12 @@ impl Sourcers {
         let archived =
             |position: &Position| Position { searched: position.searched.or(Some(last)), ..position.clone() };
         self.keys.iter().map(|key| (*key, archived(self.by_key[key].copier.position()))).collect()
+    }
+
+    /// How far it has copied the origins in its own account.
+    pub(in crate::jetstream::home) fn ties(&self) -> impl Iterator<Item = Tie> {
+        let copiers = self.keys.iter().map(|key| &self.by_key[key].copier).filter(|it| it.origin().external.is_none());
+        copiers.map(|it| Tie { stream: it.origin().name.clone(), seq: it.position().last, is_origin: true })
     }
 
     fn retire(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, key: u64, after: Pending) {
