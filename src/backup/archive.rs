@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder, DirEntry};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::rc::Rc;
@@ -28,7 +28,7 @@ use crate::config::backup::{Bucket, Location, Login};
 use crate::io::disk::encryption::Keys;
 
 /// For one attempt. Eight objects of 8 MiB that share a link get through in it at 2 Mbit/s.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Failed attempts are repeated within this time, as after S3's `503 Slow Down`.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRIES_MAX: usize = 5;
@@ -188,6 +188,21 @@ impl Archive {
     pub(super) async fn data_names(&self, folder: &Folder) -> Result<Vec<(Time, u64)>> {
         let [objects, _] = self.list(&format!("{folder}/{DATA}")).await?;
         Ok(objects.iter().filter_map(|name| parse_data(name)).collect())
+    }
+
+    /// In a directory, an upload that a kill has ended leaves a file that no listing shows. One that stays does no harm.
+    pub(super) async fn delete_unfinished(&self, folder: &Folder, age: Duration) {
+        let Location::Directory(root) = &self.location else { return };
+        let folders = [DATA, POINTS].map(|name| root.join(format!("{folder}/{name}")));
+        let is_old = move |file: &DirEntry| {
+            file.metadata().and_then(|it| it.modified()).is_ok_and(|at| at.elapsed().is_ok_and(|it| it >= age))
+        };
+        let delete = move || {
+            let files = folders.iter().flat_map(fs::read_dir).flatten().flatten();
+            let unfinished = files.filter(|file| file.file_name().as_encoded_bytes().contains(&b'#') && is_old(file));
+            unfinished.for_each(|file| _ = fs::remove_file(file.path()));
+        };
+        let _ = tokio::task::spawn_blocking(delete).await;
     }
 
     /// What is gone already is no error.

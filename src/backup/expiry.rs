@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use super::archive::Archive;
+use super::archive::{ATTEMPT_TIMEOUT, Archive};
 use super::names::{Folder, PointKind, PointName};
 use super::{Error, Result};
 use crate::base::clock::Time;
@@ -36,6 +36,7 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
         let garbage = names.into_iter().filter(|name| name.0 < kept[0].time && !needed.contains(name));
         archive.delete(&Vec::from_iter(garbage.map(|name| folder.data(name)))).await?;
     }
+    archive.delete_unfinished(folder, ATTEMPT_TIMEOUT).await;
     // They go last: it is they that make the next leader finish this.
     archive.delete(&Vec::from_iter(expired.iter().map(|name| folder.point(*name)))).await?;
     Ok(next(kept, retention_ns))

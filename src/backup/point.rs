@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use prost::Message;
 
 use crate::base::clock::Time;
+use crate::storage::shared::Tie;
 use crate::storage::stream::Live;
 
 /// A chunk is written again when no more than one of so many of its messages is left.
@@ -49,6 +50,8 @@ pub(crate) struct Point {
     /// They have its [items](crate::storage::shared::Item), in order.
     #[prost(message, repeated, tag = 11)]
     pub(super) parts: Vec<Object>,
+    #[prost(message, repeated, tag = 12)]
+    pub(crate) ties: Vec<Tie>,
 }
 
 /// One in the folder `data`.

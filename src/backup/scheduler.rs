@@ -17,6 +17,8 @@ use super::{Error, Result, expiry, now};
 const STEPS_MAX: usize = 32;
 /// After a failure, the next listing comes no later.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// So often one request finds out whether the archive still has the streams that do not change.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Progress is reported no more often while steps are under way, since that looks at all streams.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -34,6 +36,7 @@ pub(super) struct Scheduler<'a> {
     listed_at: Instant,
     listing_failure: Option<String>,
     reported_at: Instant,
+    next_audit: Instant,
 }
 
 /// A stream that is served here.
@@ -104,6 +107,7 @@ impl<'a> Scheduler<'a> {
             listed_at,
             listing_failure: None,
             reported_at,
+            next_audit: reported_at + AUDIT_INTERVAL,
         }
     }
 
@@ -113,12 +117,12 @@ impl<'a> Scheduler<'a> {
         loop {
             let has_failed = tokio::select! {
                 () = tokio::time::sleep_until(next_listing.into()) => {
-                    next_listing = Instant::now() + interval;
+                    next_listing = next_round(interval);
                     self.listing_failure = self.list().await.err().map(|error| self.shared.note_failure(error.to_string()));
                     self.listing_failure.is_some()
                 }
                 () = self.shared.requested.notified() => {
-                    next_listing = Instant::now();
+                    (next_listing, self.next_audit) = (Instant::now(), Instant::now());
                     false
                 }
                 Some(step) = self.steps.join_next() => self.end_step(step.expect("no step is aborted")),
@@ -139,7 +143,11 @@ impl<'a> Scheduler<'a> {
     }
 
     async fn list(&mut self) -> Result<()> {
-        let (begun, shards) = (Instant::now(), &*self.context.shards);
+        let begun = Instant::now();
+        if self.context.is_doubted.get() || self.next_audit <= begun {
+            self.audit().await?;
+        }
+        let shards = &*self.context.shards;
         let full_requests = self.shared.full_requests();
         let sources = ask(shards, 0, |answer| Task::Sources(self.version, answer)).await?;
         let mut all = Vec::new();
@@ -160,6 +168,19 @@ impl<'a> Scheduler<'a> {
         self.take_inventories(sources, &all);
         self.take_streams(all, begun, full_requests > 0);
         self.shared.take_full_requests(full_requests);
+        Ok(())
+    }
+
+    /// Has the streams written again whose folders are gone.
+    async fn audit(&mut self) -> Result<()> {
+        for source in HashSet::<Source>::from_iter(self.streams.keys().map(|folder| folder.source.clone())) {
+            let there = HashSet::<Folder>::from_iter(self.context.archive.folders(&source).await?);
+            for (_, tracked) in self.streams.iter_mut().filter(|(it, _)| it.source == source && !there.contains(it)) {
+                (tracked.chain, tracked.saved) = (None, None);
+            }
+        }
+        self.context.is_doubted.set(false);
+        self.next_audit = Instant::now() + AUDIT_INTERVAL;
         Ok(())
     }
 
@@ -202,7 +223,10 @@ impl<'a> Scheduler<'a> {
                 Existing::Unchanged => self.version = version,
                 Existing::Here => {
                     let folders = all.iter().map(|(folder, ..)| folder).filter(|folder| folder.source == source);
-                    inventory.existing = Rc::new(folders.cloned().collect());
+                    let folders = HashSet::from_iter(folders.cloned());
+                    if *inventory.existing != folders {
+                        inventory.existing = Rc::new(folders);
+                    }
                 }
                 Existing::Listed { version, streams } => {
                     let folders = streams.iter().map(|it| Folder::new(&source, &it.account, &it.name, it.id));
@@ -264,6 +288,11 @@ impl<'a> Scheduler<'a> {
         self.shared.report(covered, behind().count(), failure.cloned());
         self.reported_at = Instant::now();
     }
+}
+
+/// All servers list at the same times, so that the points of streams which feed each other are close together.
+fn next_round(interval: Duration) -> Instant {
+    Instant::now() + interval - Duration::from_nanos(now().rem_euclid(interval.as_nanos() as i64) as u64)
 }
 
 /// Writes a point if the stream has been `listed` with a fingerprint that the archive lacks, and deletes what has expired.

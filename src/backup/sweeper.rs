@@ -1,45 +1,62 @@
 //! Marks the folders of streams that are gone, and deletes them after the retention. The server that knows all streams of a source does
 //! that.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::rc::Rc;
+use std::time::Duration;
 
 use super::archive::Archive;
 use super::names::{Folder, PointKind, PointName, Source};
 use super::{Result, now};
 use crate::base::clock::Time;
 
+/// After a change. The second finds a stream whose first point was under way when it was deleted.
+const LISTINGS: u8 = 2;
+
 /// That of one source.
 #[derive(Debug, Default)]
 pub(super) struct Sweeper {
-    /// The streams that there were at the last listing of the archive.
-    compared: Option<HashSet<Folder>>,
+    /// The streams that there were at the last run.
+    existed: Option<Rc<HashSet<Folder>>>,
+    listings_due: u8,
+    /// Folders without a stream. They may be newer than what was known of the streams then, so the next run decides.
+    suspects: BTreeSet<Folder>,
     /// With their marks.
     gone: BTreeMap<Folder, PointName>,
 }
 
 impl Sweeper {
-    /// Makes no request unless `existing` has changed, or a folder expires.
+    /// Makes no request unless `existing` has lately been replaced, or a folder expires.
     pub(super) async fn run(
         &mut self,
         archive: &Archive,
         source: &Source,
-        existing: &HashSet<Folder>,
+        existing: &Rc<HashSet<Folder>>,
         retention_ns: i64,
     ) -> Result<()> {
-        if self.compared.as_ref() != Some(existing) {
-            for folder in archive.folders(source).await? {
-                match (existing.contains(&folder), self.gone.get(&folder)) {
-                    (true, Some(mark)) => {
-                        // It was created while the archive was listed.
-                        archive.delete(&[folder.point(*mark)]).await?;
-                        self.gone.remove(&folder);
-                    }
-                    (false, None) => _ = self.gone.insert(folder.clone(), mark(archive, &folder).await?),
-                    _ => {}
-                }
-            }
-            self.gone.retain(|folder, _| !existing.contains(folder));
-            self.compared = Some(existing.clone());
+        if !self.existed.as_ref().is_some_and(|existed| Rc::ptr_eq(existed, existing)) {
+            self.listings_due = LISTINGS;
+        }
+        let mut certain = self.suspects.clone();
+        if self.listings_due > 0 {
+            let mut folders = archive.folders(source).await?;
+            folders.retain(|folder| !self.gone.contains_key(folder));
+            certain
+                .extend(folders.iter().filter(|it| self.existed.as_ref().is_some_and(|all| all.contains(it))).cloned());
+            self.suspects.extend(folders);
+            self.listings_due -= 1;
+        }
+        self.suspects.retain(|folder| !existing.contains(folder));
+        self.existed = Some(existing.clone());
+        for folder in certain.into_iter().filter(|folder| !existing.contains(folder)) {
+            let mark = mark(archive, &folder).await?;
+            self.suspects.remove(&folder);
+            self.gone.insert(folder, mark);
+        }
+        // A volume that was restored brings streams back.
+        while let Some((folder, mark)) = self.gone.iter().find(|(folder, _)| existing.contains(folder)) {
+            archive.delete(&[folder.point(*mark)]).await?;
+            self.gone.remove(&folder.clone());
         }
         let cutoff: Time = now() - retention_ns;
         for folder in Vec::from_iter(self.gone.iter().filter(|(_, mark)| mark.time <= cutoff).map(|(it, _)| it.clone()))
@@ -73,6 +90,7 @@ async fn mark(archive: &Archive, folder: &Folder) -> Result<PointName> {
 async fn delete(archive: &Archive, folder: &Folder, mark: PointName) -> Result<()> {
     let points = archive.points(folder).await?.into_iter().filter(|name| *name != mark);
     archive.delete(&Vec::from_iter(points.map(|name| folder.point(name)))).await?;
+    archive.delete_unfinished(folder, Duration::ZERO).await;
     let objects = archive.data_names(folder).await?;
     archive.delete(&Vec::from_iter(objects.into_iter().map(|name| folder.data(name)))).await?;
     archive.delete(&[folder.point(mark)]).await

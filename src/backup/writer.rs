@@ -3,6 +3,7 @@
 //! A step uploads a bounded amount, and leaves a partial point if that was not all. So no stream keeps the others waiting, cleaning is
 //! not held up for long, and a first backup goes on behind a restart.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -36,6 +37,8 @@ pub(super) struct Context {
     pub(super) archive: Archive,
     pub(super) shards: Arc<dyn Shards>,
     pub(super) retention_ns: i64,
+    /// A step has missed a point, so those of other streams may be gone too.
+    pub(super) is_doubted: Cell<bool>,
     buffers: Arc<Semaphore>,
 }
 
@@ -75,7 +78,7 @@ struct Uploads<'a> {
 
 impl Context {
     pub(super) fn new(archive: Archive, shards: Arc<dyn Shards>, retention_ns: i64) -> Self {
-        Self { archive, shards, retention_ns, buffers: Arc::new(Semaphore::new(BUFFERS)) }
+        Self { archive, shards, retention_ns, is_doubted: false.into(), buffers: Arc::new(Semaphore::new(BUFFERS)) }
     }
 
     async fn buffer(&self) -> OwnedSemaphorePermit {
@@ -117,6 +120,7 @@ impl Chain {
         if let Some(base) = &self.base
             && !archive.has(&folder.point(base.name)).await?
         {
+            context.is_doubted.set(true);
             *self = Self::load(context, stream).await?;
         }
         let begun = Instant::now();
@@ -144,6 +148,7 @@ impl Chain {
             fingerprint,
             chunks,
             parts,
+            ties: description.ties,
         };
         // A partial point is replaced by its child.
         let partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);

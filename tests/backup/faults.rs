@@ -15,6 +15,7 @@ fn publishers_go_on_while_the_archive_is_away_and_all_is_written_when_it_is_back
     let archive = Archive::directory();
     let mut origin = Origin::start(&archive, "");
     origin.create("S", &json!({}));
+    origin.create("IDLE", &json!({}));
     origin.fill("S", 5, 10);
     back_up(&origin.server);
     fs::remove_dir_all(archive.dir.path()).unwrap();
@@ -27,6 +28,7 @@ fn publishers_go_on_while_the_archive_is_away_and_all_is_written_when_it_is_back
     fs::create_dir(archive.dir.path()).unwrap();
     back_up(&origin.server);
     origin.server.await_stderr("Backup works again");
+    assert_eq!(archive.list().len(), 2);
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
 }
 

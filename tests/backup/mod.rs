@@ -42,8 +42,9 @@ impl Archive {
         Self { url: dir.path().display().to_string(), keys: String::new(), variables: Vec::new(), dir }
     }
 
-    /// For a configuration. Without an interval among the keys, only [`back_up`] writes anything during a test.
+    /// For a configuration. Without keys, only the start and [`back_up`] write anything.
     pub(crate) fn block(&self, keys: &str) -> String {
+        let keys = if keys.is_empty() { "interval: \"100000h\", retention: \"100000h\"" } else { keys };
         format!("\nleat {{ backup {{ url: {:?}\n{}\n{keys} }} }}\n", self.url, self.keys)
     }
 

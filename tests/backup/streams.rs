@@ -1,6 +1,8 @@
 //! What is restored is what there was, and no more is written or kept than that takes.
 
+use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use super::{Archive, Origin, back_up};
 use crate::operation::metrics::Metrics;
@@ -52,6 +54,8 @@ fn streams_of_each_kind_come_back_as_they_were_at_each_point() {
         );
     }
     assert_eq!(archive.run("backup verify", 0).matches("sound").count(), kinds.len());
+    let offline = format!("restore --store_dir {}/store", origin.config.dir.path().display());
+    assert!(archive.run(&offline, 1).contains("MEMORY: a stream in memory can only be restored"));
     for (time, expected) in points {
         let mut target = Origin::start_with("jetstream { store_dir: store }");
         archive.run(&format!("restore --server {} --at {time}", target.server.url()), 0);
@@ -89,9 +93,11 @@ fn only_changes_are_written_also_after_a_kill() {
     origin.create("S", &json!({}));
     origin.fill("S", 100, 200_000);
     back_up(&origin.server);
+    back_up(&origin.server);
     let requests = metric(&origin, "leat_backup_requests_total");
     back_up(&origin.server);
-    assert_eq!(metric(&origin, "leat_backup_requests_total"), requests);
+    // One sees whether the archive has its streams, and one may still be due for those that were deleted.
+    assert!(metric(&origin, "leat_backup_requests_total") <= requests + 2);
     origin.restart();
     origin.fill("S", 1, 1000);
     back_up(&origin.server);
@@ -149,4 +155,43 @@ fn accounts_stay_apart_and_two_stores_share_an_archive() {
     archive.run(&format!("{line} --source {}", source.as_str().unwrap()), 0);
     archive.run(&format!("restore --server B:x@{} --account B/../b", target.server.addr()), 0);
     assert_eq!([target.api.messages("S"), JsApi::new(target.server.user("B")).messages("S")], [1, 2]);
+}
+
+#[test]
+fn an_origin_that_is_behind_its_mirror_gives_no_number_again_and_a_queue_names_its_time() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("O", &json!({}));
+    origin.api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}}));
+    origin.create("JOBS", &json!({"retention": "workqueue"}));
+    origin.api.create_consumer("JOBS", "worker", &json!({"metadata": {"leat.dead_letter": "FAILED"}}));
+    ["O", "JOBS"].into_iter().for_each(|name| origin.api.store(name, 1));
+    back_up(&origin.server);
+    origin.create("FAILED", &json!({"metadata": {"leat.dead_letters": "true"}}));
+    back_up(&origin.server);
+    let first = archive.objects("points");
+    origin.api.store("O", 4);
+    origin.api.0.send("PUB $JS.API.CONSUMER.MSG.NEXT.JOBS.worker _JS 1\r\n1\r\n");
+    let reply = origin.api.0.next_msg().reply.unwrap();
+    origin.api.0.publish(&reply, "+TERM");
+    wait_until("all has moved", TIMEOUT, || origin.api.messages("M") == 5 && origin.api.messages("JOBS") == 0);
+    back_up(&origin.server);
+    // The server of these two has not come to its second round.
+    for path in archive.objects("points").into_iter().filter(|path| !first.contains(path)) {
+        let is_of =
+            |name| path.to_string_lossy().contains(&HEXLOWER.encode(&Sha256::digest(format!("{name} $G"))[..16]));
+        if is_of("O") || is_of("FAILED") {
+            std::fs::remove_file(path).unwrap();
+        }
+    }
+    let mut target = Origin::start_with("jetstream { store_dir: store }");
+    let line = format!("restore --server {}", target.server.url());
+    let said = archive.run(&line, 0);
+    target.api.store("O", 1);
+    wait_until("the mirror goes on", TIMEOUT, || target.api.messages("M") == 6);
+    let time = said.split_once("is in neither, and --at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
+    target.api.expect("STREAM.DELETE.JOBS", &Value::Null);
+    archive.run(&format!("{line} --stream JOBS --at {time} --without-consumers"), 0);
+    let state = target.api.stream_state("JOBS");
+    assert_eq!([&state["messages"], &state["consumer_count"]], [1, 0]);
 }

@@ -80,6 +80,9 @@ pub(crate) struct RestoreArguments {
     /// Leave out the placement of streams, as for other cluster names or tags
     #[arg(long)]
     pub(super) anywhere: bool,
+    /// Leave out consumers, as when today's limits refuse one
+    #[arg(long)]
+    pub(super) without_consumers: bool,
     #[command(flatten)]
     pub(super) place: Place,
     #[command(flatten)]

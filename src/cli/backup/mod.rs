@@ -6,6 +6,7 @@ mod now;
 mod restore;
 mod show;
 mod streams;
+mod ties;
 
 use std::cell::Cell;
 use std::io::{self, Write as _};

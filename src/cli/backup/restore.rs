@@ -16,7 +16,7 @@ use crate::backup::catalog::{Catalog, Choice, Found};
 use crate::backup::names::Protocol;
 use crate::cli::remote::client::Client;
 use crate::cli::remote::error::{Result, retry};
-use crate::cli::remote::login::{Endpoint, Files};
+use crate::cli::remote::login::{Endpoint, Files, Login};
 use crate::cli::remote::{self, printable};
 use crate::cli::store_tool::OfflineStore;
 use crate::config::DEFAULT_ACCOUNT;
@@ -26,16 +26,22 @@ pub(in crate::cli) fn run(arguments: &RestoreArguments) -> Result<(), String> {
     let store = arguments.store_dir.as_deref().map(OfflineStore::at).transpose()?;
     let outcome = remote::block_on(async {
         let (archive, choice) = (arguments.place.open()?, arguments.selection.choice());
+        let shape = Shape {
+            replicas: if store.is_some() { Some(1) } else { arguments.replicas },
+            drops_placement: arguments.anywhere,
+            drops_consumers: arguments.without_consumers,
+            is_offline: store.is_some(),
+        };
         match &store {
-            Some(store) => into_store(store, &archive, &choice, arguments.anywhere).await,
-            None => into_server(arguments, &archive, choice).await,
+            Some(store) => into_store(store, &archive, &choice, shape).await,
+            None => into_server(&arguments.login, &archive, choice, shape).await,
         }
     });
     outcome.map_err(|error| printable(&error))
 }
 
-async fn into_server(arguments: &RestoreArguments, archive: &Rc<Archive>, mut choice: Choice) -> Result<()> {
-    let client = Client::connect(arguments.login.endpoint(RESTORE)?, &arguments.login.inbox_prefix).await?;
+async fn into_server(login: &Login, archive: &Rc<Archive>, mut choice: Choice, shape: Shape) -> Result<()> {
+    let client = Client::connect(login.endpoint(RESTORE)?, &login.inbox_prefix).await?;
     client.check_jetstream().await?;
     if choice.account.is_none() {
         choice.account = Some(account_of(&client).await.map_err(|error| error.about("name the --account"))?);
@@ -43,7 +49,6 @@ async fn into_server(arguments: &RestoreArguments, archive: &Rc<Archive>, mut ch
     let catalog = Catalog::read(archive, &choice).await?;
     let chosen = choose(&catalog, &choice)?;
     let progress = Progress::new(&catalog, chosen.iter().copied());
-    let shape = Shape { replicas: arguments.replicas, drops_placement: arguments.anywhere };
     streams::restore_all(&client, archive, &chosen, shape, &progress).await;
     progress.end()
 }
@@ -54,7 +59,7 @@ async fn account_of(client: &Client) -> Result<String> {
     Ok(info["data"]["account"].as_str().ok_or("the server does not say which it is")?.to_owned())
 }
 
-async fn into_store(store: &OfflineStore, archive: &Rc<Archive>, choice: &Choice, drops_placement: bool) -> Result<()> {
+async fn into_store(store: &OfflineStore, archive: &Rc<Archive>, choice: &Choice, shape: Shape) -> Result<()> {
     let catalog = Catalog::read(archive, choice).await?;
     let chosen = choose(&catalog, choice)?;
     let progress = Progress::new(&catalog, chosen.iter().copied());
@@ -72,14 +77,7 @@ async fn into_store(store: &OfflineStore, archive: &Rc<Archive>, choice: &Choice
             let restore = async {
                 let client =
                     Client::connect(Endpoint::new(RESTORE, "the store", &url, files, false)?, "_INBOX").await?;
-                streams::restore_all(
-                    &client,
-                    archive,
-                    of_account,
-                    Shape { replicas: Some(1), drops_placement },
-                    &progress,
-                )
-                .await;
+                streams::restore_all(&client, archive, of_account, shape, &progress).await;
                 Result::<()>::Ok(())
             };
             // Its connection ends with this set, before the server does.

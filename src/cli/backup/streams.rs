@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::Progress;
 use super::show::{STREAMS_MAX, summary};
+use super::ties::Ties;
 use crate::backup::archive::Archive;
 use crate::backup::catalog::Found;
 use crate::backup::contents::{Contents, Entry};
@@ -31,6 +32,9 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 pub(super) struct Shape {
     pub(super) replicas: Option<u8>,
     pub(super) drops_placement: bool,
+    pub(super) drops_consumers: bool,
+    /// The server ends with the restore.
+    pub(super) is_offline: bool,
 }
 
 pub(super) async fn restore_all(
@@ -40,7 +44,11 @@ pub(super) async fn restore_all(
     shape: Shape,
     progress: &Progress,
 ) {
-    let each = async |found| progress.tell(found, restore(client, archive, found, shape, progress).await);
+    let ties = &Ties::among(all);
+    let each = async |found| {
+        let outcome = restore(client, archive, found, ties, shape, progress).await;
+        progress.tell(found, outcome);
+    };
     stream::iter(all.iter().copied()).for_each_concurrent(STREAMS_MAX, each).await;
 }
 
@@ -49,11 +57,15 @@ async fn restore(
     client: &Client,
     archive: &Rc<Archive>,
     found: &Found,
+    ties: &Ties<'_>,
     shape: Shape,
     progress: &Progress,
 ) -> Result<String> {
     let point = &found.point;
     let mut config: Value = serde_json::from_slice(&point.config).map_err(|error| error.to_string())?;
+    if shape.is_offline && config["storage"] == "memory" {
+        return Err("a stream in memory can only be restored into a running --server".into());
+    }
     let former = config["num_replicas"].as_u64().unwrap_or(1);
     let replicas = shape.replicas.map_or(former, u64::from);
     config["num_replicas"] = replicas.into();
@@ -67,28 +79,34 @@ async fn restore(
         progress.bar.inc(Contents::bytes(found));
         return Ok("it is there already, and is left as it is".to_owned());
     };
-    if let Err(error) = send(&restore, Contents::new(archive, found), found, replicas, progress).await {
+    if let Err(error) =
+        send(&restore, archive, found, ties.last_seq(found), (!shape.drops_consumers).then_some(replicas), progress)
+            .await
+    {
         restore.cancel().await;
         return Err(error);
     }
     restore.end(CHUNK_TIMEOUT).await?;
     let change =
         if replicas == former { String::new() } else { format!("; its replicas were {former}, and are {replicas}") };
-    Ok(format!("restored: {}{change}", summary(found)))
+    Ok(format!("restored: {}{change}{}", summary(found), ties.warnings(found)))
 }
 
+/// Consumers are left out without `replicas`.
 async fn send(
     restore: &Restore<'_>,
-    mut contents: Contents<'_>,
+    archive: &Rc<Archive>,
     found: &Found,
-    replicas: u64,
+    last_seq: u64,
+    replicas: Option<u64>,
     progress: &Progress,
 ) -> Result<()> {
-    let (mut writer, Found { point, live, .. }) = (ArchiveWriter::uncompressed(), found);
+    let (mut writer, mut contents, point) =
+        (ArchiveWriter::uncompressed(), Contents::new(archive, found), &found.point);
     let positions: Value = serde_json::from_slice(&point.positions).map_err(|error| error.to_string())?;
     let (last_ts, created) = (WireTime(point.last_time), WireTime(Some(point.created)));
     let state =
-        json!({"last_seq": live.last(), "last_ts": last_ts, "created": created, "positions": positions}).to_string();
+        json!({"last_seq": last_seq, "last_ts": last_ts, "created": created, "positions": positions}).to_string();
     writer.add(&ArchiveEntry { name: STATE, payload: state.as_bytes(), ..ArchiveEntry::default() });
     loop {
         let next = contents.next(|entry| add(&mut writer, entry, replicas));
@@ -104,10 +122,11 @@ async fn send(
     restore.send(&writer.take(writer.ready()), CHUNK_TIMEOUT).await
 }
 
-fn add(writer: &mut ArchiveWriter, entry: Entry<'_>, replicas: u64) {
+fn add(writer: &mut ArchiveWriter, entry: Entry<'_>, replicas: Option<u64>) {
     match entry {
+        Entry::Item(item) if item.name.starts_with(CONSUMERS) && replicas.is_none() => {}
         Entry::Item(Item { name, key, value }) => {
-            let changed = name.starts_with(CONSUMERS).then(|| with_replicas_of_stream(value, replicas)).flatten();
+            let changed = name.starts_with(CONSUMERS).then(|| with_replicas_of_stream(value, replicas?)).flatten();
             writer.add(&ArchiveEntry {
                 name,
                 headers: key,
