@@ -181,6 +181,35 @@ fn a_server_that_denies_an_account_jetstream_waits_for_the_store_that_the_others
 }
 
 #[test]
+fn no_client_can_tell_a_server_that_there_is_no_store() {
+    let mut cluster = failover::start_with("");
+    Hello::persistent("s").connect(&cluster[1]).subscribe("a", 1);
+    cluster.await_current(STREAM);
+    cluster.make_leader(STREAM, 2);
+    let mut service = cluster[0].requester();
+    service.subscribe("$JS.API.STREAM.INFO.*", "1");
+    service.fence();
+    [1, 2].into_iter().for_each(|number| cluster.pause(number));
+    let mut device = publish_unacknowledged(cluster[0].mqtt_addr().port());
+    let reply = service.next_msg().reply.expect("a request");
+    service.publish(&reply, r#"{"config": {"name": "$MQTT"}}"#);
+    assert!(String::from_utf8_lossy(&service.fence()).contains("Permissions Violation for Publish"));
+    [1, 2].into_iter().for_each(|number| cluster.resume(number));
+    device.expect_ack(PUBACK, 1);
+    assert!(Hello::persistent("s").connect(&cluster[1]).receive().ends_with(" a x"));
+}
+
+#[test]
+fn a_follower_that_denies_an_account_jetstream_leaves_the_verdict_to_the_meta_leader() {
+    let mut cluster = failover::start_with("stream_replicas: 2");
+    let follower = (cluster.await_meta_leader() + 1) % 3;
+    cluster.settings(follower).top = cluster.settings(follower).top.replace("jetstream: enabled,", "");
+    cluster.reload(follower);
+    Hello::clean("").connect(&cluster[follower]).publish(QOS1, "a", "x");
+    cluster.await_current(STREAM);
+}
+
+#[test]
 fn a_server_without_jetstream_acknowledges_where_only_a_nats_server_has_that() {
     let text = format!("{ACCOUNTS}\n{}", cluster("", &[free_port()]));
     let theirs = Site::start(Reference, &format!("server_name: theirs\njetstream {{ store_dir: store }}\n{text}"));

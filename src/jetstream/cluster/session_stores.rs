@@ -41,6 +41,13 @@ impl Cluster {
         let is_near = |id: &_| self.membership.cluster_of(*id) == self.membership.cluster_name;
         let near = || self.directory.voters().into_iter().filter(is_near).count().clamp(1, REPLICAS_MAX) as u32;
         let (replicas, knows_account) = (replicas.unwrap_or_else(near), accounts.number_of(&account).is_some());
+        // Other servers may get a store at any moment, and only the meta leader is sure to hear of that.
+        let granting = self.peers.hellos().filter(|(_, hello)| hello.accounts.contains(&account)).count() as u32;
+        if granted.is_none() && stream.is_none() && granting >= replicas && !self.answers_for_all(context) {
+            let (subject, payload_bytes) = (lookup_subject(None), passed.payload.len());
+            let question = Letter { reply: passed.reply, payload_bytes, ..Letter::request(passed.account, &subject) };
+            return context.out.post(&question, |out| out.extend_from_slice(passed.payload));
+        }
         let mut post = |letter: Letter<'_>, payload: &[u8]| {
             context.out.post(&Letter { payload_bytes: payload.len(), ..letter }, |out| out.extend_from_slice(payload));
         };

@@ -22,7 +22,7 @@ use crate::auth::AccountNo;
 use crate::config::listeners::mqtt::Keeper;
 use crate::shard::io::Io;
 use crate::wire::errors::CloseReason;
-use crate::wire::mqtt::link::{Question, STREAM, STREAM_MARK, Verdict, lookup_subject};
+use crate::wire::mqtt::link::{Question, STREAM, STREAM_MARK, Verdict, api_reply_subject, lookup_subject};
 use crate::wire::mqtt::{Reason, stream};
 
 const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
@@ -36,7 +36,7 @@ const UNAVAILABLE: u64 = 503;
 /// What a link keeps for its questions to JetStream.
 #[derive(Debug)]
 pub(super) struct Lookup {
-    /// In the inbox of its requests to the API. Clients get to see that, and so it is not the id of the link.
+    /// In the reply subject of its requests to the API. Clients get to see that, and so it is not the id of the link.
     id: u64,
     /// JetStream is not asked again before.
     next_at: u64,
@@ -135,7 +135,7 @@ impl MqttHandler<'_> {
 
     fn ask_api<I: Io>(&mut self, io: &mut I, account: AccountNo, call: &str, payload: &[u8]) {
         let link = self.shard.local.mqtt.link(account);
-        let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), format!("_INBOX.{:x}", link.lookup.id));
+        let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), api_reply_subject(link.lookup.id));
         self.listen_for_link(account, account, Inbox::Api, || inbox.clone().into_bytes());
         self.send_for_link(
             io,
@@ -150,6 +150,7 @@ impl MqttHandler<'_> {
         let is_of_creation = answer["type"].as_str().is_some_and(|name| name.ends_with("create_response"));
         let fault = match error["err_code"].as_u64() {
             _ if link.clock.waits_since.is_none() => return,
+            None if answer["config"]["name"] != STREAM => return,
             None if answer["config"]["metadata"][STREAM_MARK.0] == STREAM_MARK.1 => return,
             None => "a stream of that name is there for another purpose",
             Some(NOT_FOUND) if !is_of_creation => {

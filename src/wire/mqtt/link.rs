@@ -65,6 +65,11 @@ pub(crate) fn lookup_subject(server: Option<&str>) -> Vec<u8> {
     format!("{PREFIX}lookup.{}", server.unwrap_or("any")).into_bytes()
 }
 
+/// Where a link is answered by JetStream's API, in its own account. No client can answer there, as it could in an inbox.
+pub(crate) fn api_reply_subject(id: u64) -> String {
+    format!("{PREFIX}api.{id:x}")
+}
+
 /// About an account whose store does not answer.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Question {
