@@ -42,7 +42,7 @@
 //! | [`io`] | a shard's sockets and files, and the loop that drives it | [`io::poller`], [`io::disk`], [`io::net`] |
 //! | [`streaming`] | NATS Streaming, on the stores of a shard | |
 //! | [`jetstream`] | JetStream, likewise | |
-//! | [`backup`] | continuous backup to a directory or to S3, and reading it back | |
+//! | [`backup`] | continuous backup and tiering, to a directory or to S3; reading both back | |
 //! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes; the NATS client | |
 //! | [`resolver`] | finds and keeps the JWTs of accounts | |
 //! | [`monitor`] | the HTTP endpoints and the system account, made of the values that shards report | |
@@ -84,7 +84,7 @@
 //! stall gate as a client's. Leats that replicate streams also have *links* ([`shard::peers`]), over which their
 //! services exchange frames, core to core.
 //!
-//! **Other threads.** Control, signals, monitoring, the system account, auth callouts, the backup and log output each have a thread.
+//! **Other threads.** Control, signals, monitoring, the system account, auth callouts, the backup, tiering and log output each have a thread.
 //! They exchange orders and plain values with the shards, and no message waits for them.
 //!
 //! # Where to read on
@@ -104,6 +104,7 @@
 //! | interest and messages between servers | [`shard::neighbours`] |
 //! | order per key; dead letters | `storage/consumer/keys.rs`; `jetstream/home/consumers/dead_letters.rs` |
 //! | MQTT: connections; the store of sessions; the protocol between them | `shard/mqtt`, `jetstream/home/mqtt`, [`wire::mqtt::link`] |
+//! | tiering: the state of a stream; planning and reading; the thread | `storage/stream/tier.rs`; `storage/store/tiering.rs`; [`backup::tiering`] |
 //! | the format on disk; recovery | [`storage::log`] |
 //! | replicas in the store; elections, doubt, transfers; the meta group | `storage/store/replica`, [`storage::replication`], `jetstream/cluster` |
 //! | logins, accounts, operators; auth callout; resolvers | [`auth`], [`auth::callout`], [`resolver`] |
@@ -114,8 +115,9 @@
 //!
 //! | In the code | Means |
 //! |---|---|
-//! | archive | the directory or bucket of the continuous backup; in JetStream also the data of a snapshot |
+//! | archive | the directory or bucket of the continuous backup or of tiering; in JetStream also the data of a snapshot |
 //! | point | one stream at one moment, in that backup |
+//! | tier | the objects of an archive that have the oldest messages of one stream |
 //! | home | the streams of one log |
 //! | neighbour | a route, gateway or leafnode connection |
 //! | peer | a server with which this one replicates streams |

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, DirEntry};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
@@ -126,15 +128,35 @@ impl Archive {
     pub(super) async fn put(&self, source: &Source, path: &str, content: Vec<u8>) -> Result<()> {
         let object = object::seal(path, &content, self.keys_of(source).first().filter(|_| self.is_encrypting))?;
         drop(content);
+        self.put_sealed(path, object).await
+    }
+
+    pub(super) async fn put_sealed(&self, path: &str, object: Vec<u8>) -> Result<()> {
         let bytes = object.len() as u64;
         self.request("", self.store.put(&path.into(), object.into())).await?;
         self.traffic.uploaded_bytes.fetch_add(bytes, Relaxed);
         Ok(())
     }
 
+    pub(super) async fn get_sealed(&self, path: &str) -> Result<Bytes> {
+        self.request(path, async { self.store.get(&path.into()).await?.bytes().await }).await
+    }
+
+    /// Some bytes of an object; fewer if it ends before.
+    pub(super) async fn part(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
+        match self.request(path, self.store.get_range(&path.into(), range.clone())).await {
+            // A range behind the end is refused like anything else.
+            Err(error @ Error::Failed(_)) => match self.request(path, self.store.head(&path.into())).await {
+                Ok(object) if object.size < range.end => Err(Error::Damaged(path.to_owned())),
+                _ => Err(error),
+            },
+            outcome => outcome,
+        }
+    }
+
     /// Also returns whether it is sealed as new objects are.
     async fn get(&self, source: &Source, path: &str) -> Result<(Vec<u8>, bool)> {
-        let object = self.request(path, async { self.store.get(&path.into()).await?.bytes().await }).await?;
+        let object = self.get_sealed(path).await?;
         let keys = self.keys_of(source);
         Ok((object::open(path, &object, &keys)?, object::has_key(&object, keys.first().filter(|_| self.is_encrypting))))
     }

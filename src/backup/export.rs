@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::names::{Protocol, Source};
+use super::tiering::TierTask;
 use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
@@ -47,10 +48,11 @@ pub(crate) enum Task {
     },
     /// The next of the held messages with these numbers.
     Read(Place, Hold, RangeInclusive<u64>, Answer<Slice>),
+    Tier(TierTask),
 }
 
 /// Where a stream is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Place {
     /// Of the service in the shard, which a reload may replace.
     pub(crate) instance: u64,

@@ -9,6 +9,8 @@
 //! work of one thread, so no acknowledgement waits for the archive. Nothing about it is recorded in the store: after a start or an
 //! election, the leader reads where the backup of a stream stands.
 //!
+//! [`tiering`] has a second such thread, and shares the way to the shards and to the archive.
+//!
 //! # The archive
 //!
 //! ```text
@@ -35,12 +37,14 @@ mod object;
 pub(crate) mod point;
 mod scheduler;
 mod sweeper;
+mod sweeps;
 mod thread;
+pub(crate) mod tiering;
 mod writer;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) use self::thread::{Backup, Report, Settings};
+pub(crate) use self::thread::{Archivers, Duty, Report, Settings};
 use crate::base::clock::Time;
 
 type Result<T, E = Error> = std::result::Result<T, E>;

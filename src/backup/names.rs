@@ -9,6 +9,7 @@ use crate::base::clock::Time;
 
 pub(super) const POINTS: &str = "points";
 pub(super) const DATA: &str = "data";
+const TIERS: &str = "tiers-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Protocol {
@@ -21,6 +22,8 @@ pub(crate) enum Protocol {
 pub(crate) struct Source {
     pub(crate) protocol: Protocol,
     id: String,
+    /// It has the objects of [tiering](super::tiering), and no backup.
+    pub(super) is_of_tiers: bool,
 }
 
 /// Where all of one stream is.
@@ -56,7 +59,7 @@ impl Protocol {
 
 impl Source {
     pub(crate) fn new(protocol: Protocol, id: &[u8]) -> Self {
-        Self { protocol, id: HEXLOWER.encode(id) }
+        Self { protocol, id: HEXLOWER.encode(id), is_of_tiers: false }
     }
 
     /// `None` for what else may be in an archive.
@@ -69,7 +72,7 @@ impl Source {
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.protocol.name(), self.id)
+        write!(f, "{}{}-{}", if self.is_of_tiers { TIERS } else { "" }, self.protocol.name(), self.id)
     }
 }
 
@@ -89,6 +92,12 @@ impl Folder {
         let is_own =
             hash.len() == 32 && HEXLOWER.decode(hash.as_bytes()).is_ok() && u64::from_str_radix(id, 16).is_ok();
         is_own.then(|| Self { source: source.clone(), name: name.to_owned() })
+    }
+
+    /// The reverse of its text, for one of tiering.
+    pub(super) fn of_tier(path: &str) -> Option<Self> {
+        let (source, name) = path.strip_prefix(TIERS)?.split_once('/')?;
+        Self::parse(&Source { is_of_tiers: true, ..Source::parse(source)? }, name)
     }
 
     pub(super) fn is_of(&self, account: &str, stream: &str) -> bool {

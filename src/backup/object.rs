@@ -24,7 +24,7 @@ const NO_KEY: [u8; 8] = [0; 8];
 /// Part of the format.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(210_000).expect("not zero");
 
-/// That of one source.
+/// That of one source, or of the tier of one stream.
 pub(super) struct Key {
     id: [u8; 8],
     cipher: LessSafeKey,
@@ -35,6 +35,10 @@ impl Key {
     pub(super) fn derive(secret: &Secret, source: &Source) -> Self {
         let (mut key, salt) = ([0; 32], format!("leat backup {source}"));
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, ROUNDS, salt.as_bytes(), secret.expose().as_bytes(), &mut key);
+        Self::new(key)
+    }
+
+    pub(super) fn new(key: [u8; 32]) -> Self {
         let cipher = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("a key of that size"));
         Self { id: *Sha256::digest(key).first_chunk().expect("a digest is longer"), cipher }
     }

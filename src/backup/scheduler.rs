@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::export::{Existing, Listed, Task, Version, ask};
+use super::export::{Listed, Task, ask};
 use super::names::{Folder, Source};
-use super::sweeper::Sweeper;
-use super::thread::Shared;
+use super::sweeps::Sweeps;
+use super::thread::{Progress, Shared};
 use super::writer::{Chain, Context, Stream, describe};
 use super::{Error, Result, expiry, now};
 
@@ -28,10 +28,7 @@ pub(super) struct Scheduler<'a> {
     streams: HashMap<Folder, Tracked>,
     queue: VecDeque<Folder>,
     steps: JoinSet<(Folder, Outcome)>,
-    /// The sources of which this server knows all streams.
-    inventories: HashMap<Source, Inventory>,
-    sweeps: JoinSet<(Source, Sweeper, Result<()>)>,
-    version: Option<Version>,
+    sweeps: Sweeps,
     /// When the last listing began that has succeeded.
     listed_at: Instant,
     listing_failure: Option<String>,
@@ -51,15 +48,6 @@ struct Tracked {
     /// `None` until it is read, after a failure, and during a step.
     chain: Option<Chain>,
     /// It is in the queue, or has a step.
-    is_busy: bool,
-    failure: Option<String>,
-}
-
-#[derive(Default)]
-struct Inventory {
-    existing: Rc<HashSet<Folder>>,
-    /// `None` before its first sweep, and during one.
-    sweeper: Option<Sweeper>,
     is_busy: bool,
     failure: Option<String>,
 }
@@ -93,17 +81,15 @@ impl Tracked {
 
 impl<'a> Scheduler<'a> {
     pub(super) fn new(context: Context, shared: &'a Shared) -> Self {
-        let (streams, queue, steps, inventories, sweeps) = Default::default();
-        let (context, listed_at, reported_at) = (Rc::new(context), shared.covered(), Instant::now());
+        let (streams, queue, steps, sweeps) = Default::default();
+        let (context, listed_at, reported_at) = (Rc::new(context), shared.progress().covered, Instant::now());
         Self {
             context,
             shared,
             streams,
             queue,
             steps,
-            inventories,
             sweeps,
-            version: None,
             listed_at,
             listing_failure: None,
             reported_at,
@@ -126,7 +112,7 @@ impl<'a> Scheduler<'a> {
                     false
                 }
                 Some(step) = self.steps.join_next() => self.end_step(step.expect("no step is aborted")),
-                Some(sweep) = self.sweeps.join_next() => self.end_sweep(sweep.expect("no sweep is aborted")),
+                has_failed = self.sweeps.end_next(self.shared) => has_failed,
             };
             if has_failed {
                 next_listing = next_listing.min(Instant::now() + RETRY_INTERVAL);
@@ -149,7 +135,7 @@ impl<'a> Scheduler<'a> {
         }
         let shards = &*self.context.shards;
         let full_requests = self.shared.full_requests();
-        let sources = ask(shards, 0, |answer| Task::Sources(self.version, answer)).await?;
+        let sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
         let mut all = Vec::new();
         for shard in 0..shards.count() {
             let mut next = Some(None);
@@ -165,7 +151,7 @@ impl<'a> Scheduler<'a> {
                 next = more.map(Some);
             }
         }
-        self.take_inventories(sources, &all);
+        self.sweeps.begin(&self.context, sources, &Vec::from_iter(all.iter().map(|(folder, ..)| folder)));
         self.take_streams(all, begun, full_requests > 0);
         self.shared.take_full_requests(full_requests);
         Ok(())
@@ -214,45 +200,6 @@ impl<'a> Scheduler<'a> {
         self.listed_at = begun;
     }
 
-    fn take_inventories(&mut self, sources: Vec<(Source, Existing)>, all: &[(Folder, usize, Listed)]) {
-        let (mut former, version) = (std::mem::take(&mut self.inventories), self.version.take());
-        for (source, existing) in sources {
-            let mut inventory = former.remove(&source).unwrap_or_default();
-            match existing {
-                Existing::Unknown => continue,
-                Existing::Unchanged => self.version = version,
-                Existing::Here => {
-                    let folders = all.iter().map(|(folder, ..)| folder).filter(|folder| folder.source == source);
-                    let folders = HashSet::from_iter(folders.cloned());
-                    if *inventory.existing != folders {
-                        inventory.existing = Rc::new(folders);
-                    }
-                }
-                Existing::Listed { version, streams } => {
-                    let folders = streams.iter().map(|it| Folder::new(&source, &it.account, &it.name, it.id));
-                    (inventory.existing, self.version) = (Rc::new(folders.collect()), Some(version));
-                }
-            }
-            if !std::mem::replace(&mut inventory.is_busy, true) {
-                let (context, source, existing) = (self.context.clone(), source.clone(), inventory.existing.clone());
-                let mut sweeper = inventory.sweeper.take().unwrap_or_default();
-                self.sweeps.spawn_local(async move {
-                    let outcome = sweeper.run(&context.archive, &source, &existing, context.retention_ns).await;
-                    (source, sweeper, outcome)
-                });
-            }
-            self.inventories.insert(source, inventory);
-        }
-    }
-
-    /// Returns whether it has failed.
-    fn end_sweep(&mut self, (source, sweeper, outcome): (Source, Sweeper, Result<()>)) -> bool {
-        let Some(inventory) = self.inventories.get_mut(&source) else { return false };
-        (inventory.sweeper, inventory.is_busy) = (Some(sweeper), false);
-        inventory.failure = outcome.err().map(|error| self.shared.note_failure(error.to_string()));
-        inventory.failure.is_some()
-    }
-
     fn begin_step(&mut self, folder: Folder) {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
         let (context, stream, chain) = (self.context.clone(), tracked.stream.clone(), tracked.chain.take());
@@ -283,9 +230,10 @@ impl<'a> Scheduler<'a> {
         let behind = || self.streams.values().filter(|tracked| tracked.is_behind(self.listed_at));
         let covered = behind().map(|tracked| tracked.covered).min().unwrap_or(self.listed_at);
         let of_streams = self.streams.values().map(|tracked| &tracked.failure);
-        let of_sweeps = self.inventories.values().map(|inventory| &inventory.failure);
-        let failure = [&self.listing_failure].into_iter().chain(of_streams).chain(of_sweeps).flatten().next();
-        self.shared.report(covered, behind().count(), failure.cloned());
+        let failure =
+            [&self.listing_failure].into_iter().chain(of_streams).flatten().chain(self.sweeps.failures()).next();
+        self.shared
+            .report(Progress { covered, pending_streams: behind().count(), archived_bytes: 0 }, failure.cloned());
         self.reported_at = Instant::now();
     }
 }

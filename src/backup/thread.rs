@@ -1,4 +1,4 @@
-//! The thread, and the handle by which the server steers it and monitoring reads it.
+//! The thread of the backup or of tiering, and the handle by which the server steers it and monitoring reads it.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,28 +10,47 @@ use tokio::sync::{Notify, watch};
 use tokio::task::LocalSet;
 
 use super::archive::{Archive, Traffic};
-use super::export::Shards;
+use super::export::{Shards, Task};
 use super::scheduler::{RETRY_INTERVAL, Scheduler};
+use super::tiering::{self, TierTask};
 use super::writer::Context;
 use crate::config::backup::Options;
+use crate::config::queues::Policies;
 use crate::config::values::duration;
 use crate::io::disk::encryption::Keys;
 
 /// Between two lines about failures.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What a backup runs by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Duty {
+    Backup,
+    Tiering,
+}
+
+/// What a thread runs by.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Settings {
     pub(crate) options: Options,
+    /// Only for the backup.
     pub(crate) keys: Keys,
+    /// Only for tiering.
+    pub(crate) policies: Arc<Policies>,
 }
 
-/// The backup of a server, which may be off.
-pub(crate) struct Backup {
+/// The backup or the tiering of a server, which may be off.
+pub(crate) struct Archiver {
+    duty: Duty,
     shards: Arc<dyn Shards>,
     /// While it is on. The thread ends when its sender is dropped.
     running: Mutex<Option<(watch::Sender<Settings>, Arc<Shared>)>>,
+}
+
+/// Both of a server.
+#[derive(Debug)]
+pub(crate) struct Archivers {
+    pub(crate) backup: Archiver,
+    pub(crate) tiering: Archiver,
 }
 
 /// What monitoring and `leat backup now` are told. Its times are nanoseconds since the backup was switched on.
@@ -42,6 +61,9 @@ pub(crate) struct Report {
     pub(crate) covered: u64,
     pub(crate) interval: u64,
     pub(crate) pending_streams: usize,
+    /// Of tiering: what those streams have in the archive.
+    #[serde(skip)]
+    pub(crate) archived_bytes: u64,
     pub(crate) requests: u64,
     pub(crate) uploaded_bytes: u64,
     pub(crate) failures: u64,
@@ -52,16 +74,24 @@ pub(crate) struct Report {
 
 /// What the thread shares with the handle.
 pub(super) struct Shared {
+    duty: Duty,
     begun: Instant,
     state: Mutex<State>,
     traffic: Arc<Traffic>,
-    /// Somebody wants a listing now.
+    /// Somebody wants a listing now, or there has been a reload.
     pub(super) requested: Notify,
 }
 
+/// As in the [`Report`].
+#[derive(Clone, Copy)]
+pub(super) struct Progress {
+    pub(super) covered: Instant,
+    pub(super) pending_streams: usize,
+    pub(super) archived_bytes: u64,
+}
+
 struct State {
-    covered: Instant,
-    pending_streams: usize,
+    progress: Progress,
     failure: Option<String>,
     failures: u64,
     failed_at: Instant,
@@ -74,28 +104,51 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Backup {
-    pub(crate) fn new(shards: Arc<dyn Shards>) -> Self {
-        Self { shards, running: Mutex::default() }
+impl Duty {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Backup => "Backup",
+            Self::Tiering => "Tiering",
+        }
     }
 
+    /// Tells the shards that no archive is open.
+    fn rest(self, shards: &dyn Shards) {
+        if self == Self::Tiering {
+            (0..shards.count()).for_each(|shard| shards.give(shard, Task::Tier(TierTask::Attach(None))));
+        }
+    }
+}
+
+impl Archivers {
+    pub(crate) fn new(shards: Arc<dyn Shards>) -> Self {
+        let new = |duty| Archiver { duty, shards: shards.clone(), running: Mutex::default() };
+        Self { backup: new(Duty::Backup), tiering: new(Duty::Tiering) }
+    }
+}
+
+impl Archiver {
     /// Does not wait for the thread.
     pub(crate) fn stop(&self) {
         *lock(&self.running) = None;
+        self.duty.rest(&*self.shards);
     }
 
     /// Switches it on, if it is not. Other settings end the uploads that are under way.
     pub(crate) fn run_by(&self, new: Settings) -> io::Result<()> {
         let mut running = lock(&self.running);
         match &*running {
-            Some((settings, _)) => _ = settings.send_if_modified(|old| std::mem::replace(old, new.clone()) != new),
+            Some((settings, shared)) => {
+                settings.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
+                shared.requested.notify_one();
+            }
             None => {
-                let runtime =
-                    tokio::runtime::Builder::new_current_thread().enable_all().thread_name("leat-backup").build()?;
-                let ((sender, settings), shared) = (watch::channel(new), Arc::new(Shared::new()));
+                let name = format!("leat-{}", self.duty.name().to_lowercase());
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_name(&name).build()?;
+                let ((sender, settings), shared) = (watch::channel(new), Arc::new(Shared::new(self.duty)));
                 let (shards, of_thread) = (self.shards.clone(), shared.clone());
                 let work = move || LocalSet::new().block_on(&runtime, run(shards, of_thread, settings));
-                std::thread::Builder::new().name("leat-backup".to_owned()).spawn(work)?;
+                std::thread::Builder::new().name(name).spawn(work)?;
                 *running = Some((sender, shared));
             }
         }
@@ -119,9 +172,10 @@ impl Backup {
         let (state, since_begun) = (lock(&shared.state), |time: Instant| (time - shared.begun).as_nanos() as u64);
         Some(Report {
             now: since_begun(Instant::now()),
-            covered: since_begun(state.covered),
+            covered: since_begun(state.progress.covered),
             interval: settings.borrow().options.interval.as_nanos() as u64,
-            pending_streams: state.pending_streams,
+            pending_streams: state.progress.pending_streams,
+            archived_bytes: state.progress.archived_bytes,
             requests: shared.traffic.requests.load(Relaxed),
             uploaded_bytes: shared.traffic.uploaded_bytes.load(Relaxed),
             failures: state.failures,
@@ -131,18 +185,19 @@ impl Backup {
     }
 }
 
-impl std::fmt::Debug for Backup {
+impl std::fmt::Debug for Archiver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Backup").finish_non_exhaustive()
+        f.debug_struct("Archiver").field("duty", &self.duty).finish_non_exhaustive()
     }
 }
 
 async fn run(shards: Arc<dyn Shards>, shared: Arc<Shared>, mut settings: watch::Receiver<Settings>) {
     loop {
-        let Settings { options, keys } = settings.borrow_and_update().clone();
+        let Settings { options, keys, policies } = settings.borrow_and_update().clone();
         let (interval, retention) = (options.interval, options.retention);
         tracing::info!(
-            "Backup: to {} every {}, kept for {}",
+            "{}: to {} every {}, kept for {}",
+            shared.duty.name(),
             options.location,
             duration::format(interval),
             duration::format(retention)
@@ -151,13 +206,16 @@ async fn run(shards: Arc<dyn Shards>, shared: Arc<Shared>, mut settings: watch::
             let archive = loop {
                 match Archive::open(&options.location, &keys) {
                     Ok(archive) => break archive.counted_in(shared.traffic.clone()),
-                    Err(error) => shared.report(shared.covered(), 0, Some(shared.note_failure(error.to_string()))),
+                    Err(error) => shared.report(shared.progress(), Some(shared.note_failure(error.to_string()))),
                 }
+                shared.duty.rest(&*shards);
                 let _ = tokio::time::timeout(RETRY_INTERVAL.min(interval), shared.requested.notified()).await;
             };
-            Scheduler::new(Context::new(archive, shards.clone(), retention.as_nanos() as i64), &shared)
-                .run(interval)
-                .await;
+            let context = Context::new(archive, shards.clone(), retention.as_nanos() as i64);
+            match shared.duty {
+                Duty::Backup => Scheduler::new(context, &shared).run(interval).await,
+                Duty::Tiering => tiering::run(context, &shared, policies, interval).await,
+            }
         };
         tokio::select! {
             () = work => {}
@@ -169,22 +227,21 @@ async fn run(shards: Arc<dyn Shards>, shared: Arc<Shared>, mut settings: watch::
 }
 
 impl Shared {
-    fn new() -> Self {
+    fn new(duty: Duty) -> Self {
         let begun = Instant::now();
         let state = State {
-            covered: begun,
-            pending_streams: 0,
+            progress: Progress { covered: begun, pending_streams: 0, archived_bytes: 0 },
             failure: None,
             failures: 0,
             failed_at: begun,
             warned_at: None,
             full_requests: 0,
         };
-        Self { begun, state: Mutex::new(state), traffic: Arc::default(), requested: Notify::new() }
+        Self { duty, begun, state: Mutex::new(state), traffic: Arc::default(), requested: Notify::new() }
     }
 
-    pub(super) fn covered(&self) -> Instant {
-        lock(&self.state).covered
+    pub(super) fn progress(&self) -> Progress {
+        lock(&self.state).progress
     }
 
     pub(super) fn full_requests(&self) -> u64 {
@@ -201,16 +258,16 @@ impl Shared {
         (state.failures, state.failed_at, state.failure) = (state.failures + 1, Instant::now(), Some(text.clone()));
         if state.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             state.warned_at = Some(state.failed_at);
-            tracing::warn!("Backup fails, and is tried again: {text}");
+            tracing::warn!("{} fails, and is tried again: {text}", self.duty.name());
         }
         text
     }
 
-    pub(super) fn report(&self, covered: Instant, pending_streams: usize, failure: Option<String>) {
+    pub(super) fn report(&self, progress: Progress, failure: Option<String>) {
         let mut state = lock(&self.state);
         if failure.is_none() && state.warned_at.take().is_some() {
-            tracing::info!("Backup works again");
+            tracing::info!("{} works again", self.duty.name());
         }
-        (state.covered, state.pending_streams, state.failure) = (covered, pending_streams, failure);
+        (state.progress, state.failure) = (progress, failure);
     }
 }

@@ -31,6 +31,8 @@ impl ClusterVersion {
     pub(crate) const REQUESTERS: Self = Self(2);
     /// Leaders keep the order per key, and move dead letters.
     pub(crate) const QUEUES: Self = Self(2);
+    /// Entries and transfers name objects of an archive.
+    pub(crate) const TIERS: Self = Self(2);
     pub(crate) const LATEST: Self = Self::DEFINITIONS;
 
     /// The one that this server tells the others.

@@ -1,4 +1,4 @@
-//! `leat { backup }`: where the continuous backup goes, how often, and how long it is kept.
+//! `leat { backup }` and `leat { tiering }`: where an archive is, how often it is written, and how long it keeps what is outdated.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,13 +9,14 @@ use super::grammar::Map;
 use super::keys::{Item, Key, KeyReader};
 use super::values::non_empty;
 
-const INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const BACKUP_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const TIERING_INTERVAL: Duration = Duration::from_secs(5);
 const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Of both. It keeps the sums of times far from their limit.
 const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// A backup that is on.
+/// One of the blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(crate) location: Location,
@@ -81,13 +82,13 @@ impl Given {
         let prefix = prefix.trim_end_matches('/');
         let is_part = |part: &str| !["", ".", ".."].contains(&part) && !part.contains(char::is_control);
         if scheme != "s3" || !is_name || !prefix.is_empty() && !prefix.split('/').all(is_part) {
-            return Err("the place of a backup is a directory, or s3://BUCKET/PREFIX".to_owned());
+            return Err("the place of an archive is a directory, or s3://BUCKET/PREFIX".to_owned());
         }
         let or_variable =
             |given: &Option<String>, name| given.clone().or_else(|| non_empty(&std::env::var(name).ok()?));
         let endpoint = or_variable(&self.endpoint, "AWS_ENDPOINT_URL").map(|url| url.trim_end_matches('/').to_owned());
         if !endpoint.as_deref().is_none_or(is_endpoint) {
-            return Err("the endpoint of a backup is http://HOST:PORT or https://HOST, without a login".to_owned());
+            return Err("the endpoint of an archive is http://HOST:PORT or https://HOST, without a login".to_owned());
         }
         let region = or_variable(&self.region, "AWS_REGION");
         let keys = match (&self.access_key_id, &self.secret_access_key) {
@@ -100,14 +101,14 @@ impl Given {
         // They become parts of headers.
         if keys.iter().flatten().chain([&region]).flatten().any(|text| !text.bytes().all(|it| it.is_ascii_graphic())) {
             return Err(
-                "a key or the region of a backup has a blank, a line break, or a character outside ASCII".to_owned()
+                "a key or the region of an archive has a blank, a line break, or a character outside ASCII".to_owned()
             );
         }
         let login = match keys.map(|keys| keys.map(|key| key.map(Secret::new))) {
             None => Login::Instance,
             Some([Some(id), Some(secret), token]) => Login::Keys { id, secret, token },
             Some(_) => {
-                return Err("a backup in S3 needs both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or other credentials; see leat manual backup".to_owned());
+                return Err("an archive in S3 needs both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or other credentials; see leat manual backup".to_owned());
             }
         };
         Ok(Location::Bucket(Bucket { name: name.to_owned(), prefix: prefix.to_owned(), endpoint, region, login }))
@@ -116,19 +117,20 @@ impl Given {
     fn directory(&self, path: &str) -> Result<Location, String> {
         let of_s3 = [&self.endpoint, &self.region, &self.access_key_id, &self.secret_access_key];
         match path {
-            "" => Err("a backup needs a url".to_owned()),
+            "" => Err("an archive needs a url".to_owned()),
             _ if self.uses_instance || of_s3.iter().any(|it| it.is_some()) => {
-                Err("a backup with an endpoint, a region or credentials needs a url that begins with s3://".to_owned())
+                Err("an archive with an endpoint, a region or credentials needs a url that begins with s3://"
+                    .to_owned())
             }
             _ => Ok(Location::Directory(path.into())),
         }
     }
 
-    pub(crate) fn options(&self) -> Result<Options, String> {
-        let (interval, retention) = (self.interval.unwrap_or(INTERVAL), self.retention.unwrap_or(RETENTION));
+    fn options(&self, interval: Duration) -> Result<Options, String> {
+        let (interval, retention) = (self.interval.unwrap_or(interval), self.retention.unwrap_or(RETENTION));
         if interval < INTERVAL_MIN || retention < interval || retention > DURATION_MAX {
             return Err(
-                "a backup needs an interval of at least 100ms, and a retention between that interval and 100 years"
+                "an archive needs an interval of at least 100ms, and a retention between that interval and 100 years"
                     .to_owned(),
             );
         }
@@ -156,9 +158,9 @@ impl fmt::Display for Location {
 }
 
 /// Reads the block.
-pub(super) fn read(item: &Item<'_>, map: &Map, reader: &mut KeyReader) -> Option<Options> {
+pub(super) fn read(item: &Item<'_>, map: &Map, reader: &mut KeyReader, interval: Duration) -> Option<Options> {
     let given: Given = reader.valid_block(map, KEYS)?;
-    given.options().inspect_err(|error| reader.error(item.at, error)).ok()
+    given.options(interval).inspect_err(|error| reader.error(item.at, error)).ok()
 }
 
 pub(super) const KEYS: &[Key<Given>] = &[
@@ -169,11 +171,14 @@ pub(super) const KEYS: &[Key<Given>] = &[
         |given, text| text.clone_into(&mut given.url),
     )
     .live(),
-    Key::<Given>::duration(&["interval"], "\"1m\"", "How often changes are written", |given, time| {
-        given.interval = Some(time)
-    })
+    Key::<Given>::duration(
+        &["interval"],
+        "\"1m\"",
+        "How often it is written; 5 seconds for tiering if absent",
+        |given, time| given.interval = Some(time),
+    )
     .live(),
-    Key::<Given>::duration(&["retention"], "\"168h\"", "How far back a restore can go", |given, time| {
+    Key::<Given>::duration(&["retention"], "\"168h\"", "How long what is outdated stays", |given, time| {
         given.retention = Some(time)
     })
     .live(),

@@ -234,6 +234,7 @@ pub struct Recovery {
     /// The start accepts the loss of the files that the store lacks.
     pub(crate) accepts_loss: bool,
     pub(crate) backup: Option<super::backup::Options>,
+    pub(crate) tiering: Option<super::backup::Options>,
 }
 
 /// Kernel interface by which a shard waits for sockets and uses files.
@@ -719,6 +720,9 @@ impl Options {
         lines.extend(ignored.map(|flag| format!("The feature flag {flag:?} has no effect")));
         lines.extend(self.tenants.rates.advice(&self.access, self.user.as_deref()));
         lines.extend(self.tenants.policies.advice(&self.access));
+        if self.tenants.policies.has_tiering() && self.recovery.tiering.is_none() {
+            lines.push("local_age and local_bytes have no effect without the block `tiering`".to_owned());
+        }
         lines.extend(self.access.operators.advice(&self.access));
         lines.extend(super::access::overridden::warnings(self));
         let plain = |secret: &Option<Secret>| secret.as_ref().is_some_and(|secret| !secret.is_bcrypt());

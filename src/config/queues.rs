@@ -1,4 +1,4 @@
-//! The settings of work queues, and `leat { policies }`, which gives them to streams and consumers by name.
+//! The settings of work queues and of tiering, and `leat { policies }`, which gives them to streams and consumers by name.
 
 use std::fmt;
 use std::str::FromStr;
@@ -141,6 +141,24 @@ impl QueueSettings {
     }
 }
 
+/// What a stream keeps on its replicas. Messages move to the archive when either is exceeded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Keep {
+    pub(crate) age_ns: Option<i64>,
+    pub(crate) bytes: Option<u64>,
+}
+
+impl Keep {
+    /// Takes from `other` what is not set.
+    fn or(self, other: &Policy) -> Self {
+        Self { age_ns: self.age_ns.or(other.keep.age_ns), bytes: self.bytes.or(other.keep.bytes) }
+    }
+
+    pub(crate) fn is_all(self) -> bool {
+        self == Self::default()
+    }
+}
+
 /// In the order of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policies(Vec<Policy>);
@@ -150,6 +168,8 @@ struct Policy {
     account: Pattern,
     stream: Pattern,
     consumer: Pattern,
+    channel: Pattern,
+    keep: Keep,
     of_consumers: QueueSettings,
     dead_letters: Option<bool>,
 }
@@ -176,6 +196,13 @@ const KEYS: &[Key<Policy>] = &[
     Key::<Policy>::text(&["account"], "*", "Name or public key", |policy, text| policy.account.set(text)),
     Key::<Policy>::text(&["stream"], "*", "Name", |policy, text| policy.stream.set(text)),
     Key::<Policy>::text(&["consumer"], "*", "Name", |policy, text| policy.consumer.set(text)),
+    Key::<Policy>::text(&["channel"], "", "Name, in place of those three", |policy, text| policy.channel.set(text)),
+    Key::<Policy>::duration(&["local_age"], "", "Older messages move to the archive", |policy, age| {
+        policy.keep.age_ns = Some(age.as_nanos().try_into().unwrap_or(i64::MAX))
+    }),
+    Key::<Policy>::integer(&["local_bytes"], "", "The oldest messages beyond this size do", |policy, bytes| {
+        super::keys::read::count(bytes).map(|bytes| policy.keep.bytes = Some(bytes as u64))
+    }),
     Key::<Policy>::text(&["order_by"], "", "The key of a message", |policy, text| {
         text.parse().map(|order_by| policy.of_consumers.order_by = Some(order_by))
     }),
@@ -193,15 +220,20 @@ const KEYS: &[Key<Policy>] = &[
 impl Policy {
     fn contradiction(&self) -> Option<&'static str> {
         let QueueSettings { dead_letter, dead_letter_on, .. } = &self.of_consumers;
-        if self.dead_letters.is_some() && self.consumer.0.is_some() {
+        let is_of_queues = self.dead_letters.is_some() || self.of_consumers != QueueSettings::default();
+        if self.channel.0.is_some() && (is_of_queues || [&self.account, &self.stream].iter().any(|it| it.0.is_some())) {
+            Some("a policy for channels has only local_age and local_bytes")
+        } else if !self.keep.is_all() && self.consumer.0.is_some() {
+            Some("local_age and local_bytes are settings of streams, and the policy names a consumer")
+        } else if self.dead_letters.is_some() && self.consumer.0.is_some() {
             Some("dead_letters is a setting of streams, and the policy names a consumer")
         } else if dead_letter.is_some() && *dead_letter == self.stream.0 {
             Some("dead_letter names the policy's own stream")
         } else if dead_letter_on.is_some() && dead_letter.is_none() {
             Some("dead_letter_on needs dead_letter")
         } else {
-            let is_empty = self.dead_letters.is_none() && self.of_consumers == QueueSettings::default();
-            is_empty.then_some("a policy needs order_by, dead_letter or dead_letters")
+            let is_empty = !is_of_queues && self.keep.is_all();
+            is_empty.then_some("a policy needs order_by, dead_letter, dead_letters, local_age or local_bytes")
         }
     }
 }
@@ -233,6 +265,22 @@ impl Policies {
 
     pub(crate) fn takes_dead_letters(&self, account: &str, stream: &str) -> bool {
         self.matching(account, stream).find_map(|policy| policy.dead_letters).unwrap_or(false)
+    }
+
+    pub(crate) fn keep_of_stream(&self, account: &str, stream: &str) -> Keep {
+        self.matching(account, stream).filter(|policy| policy.channel.0.is_none()).fold(Keep::default(), Keep::or)
+    }
+
+    pub(crate) fn keep_of_channel(&self, channel: &str) -> Keep {
+        self.0
+            .iter()
+            .filter(|policy| policy.channel.0.is_some() && policy.channel.matches(channel))
+            .fold(Keep::default(), Keep::or)
+    }
+
+    /// Whether any moves messages to the archive.
+    pub(super) fn has_tiering(&self) -> bool {
+        self.0.iter().any(|policy| !policy.keep.is_all())
     }
 
     /// Warnings about policies for nobody.

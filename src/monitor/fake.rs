@@ -112,7 +112,7 @@ pub(super) fn facts() -> Facts {
         total_connections: 3,
         certificate_not_after: None,
         readiness: Readiness::Accepting,
-        backup: None,
+        archivers: None,
         store_dir: None,
         stores: false,
         is_standby: false,

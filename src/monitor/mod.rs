@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::auth::AccessTable;
-use crate::backup::{Backup, Report};
+use crate::backup::{Archivers, Report};
 use crate::base::clock::Moment;
 use crate::config::Options;
 use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
@@ -91,8 +91,8 @@ pub struct Facts {
     pub(crate) certificate_not_after: Option<SystemTime>,
     /// Responses about the certificates of peers.
     pub(crate) ocsp_cache: ocsp::Cache,
-    /// The continuous backup, which may be off.
-    pub(crate) backup: Option<Arc<Backup>>,
+    /// The continuous backup and tiering, which may be off.
+    pub(crate) archivers: Option<Arc<Archivers>>,
     /// Whether clients can connect.
     pub(crate) readiness: Readiness,
     /// Where the files of the store are; `None` if there are none.
@@ -116,7 +116,11 @@ impl Facts {
 
     /// `None` while the backup is off.
     pub(crate) fn backup_report(&self) -> Option<Report> {
-        self.backup.as_ref()?.report()
+        self.archivers.as_ref()?.backup.report()
+    }
+
+    pub(crate) fn tiering_report(&self) -> Option<Report> {
+        self.archivers.as_ref()?.tiering.report()
     }
 
     /// The JetStream domain; empty without one.

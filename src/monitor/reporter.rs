@@ -184,9 +184,9 @@ pub(super) fn health(source: &dyn Source, params: &HealthzParams) -> Result<Heal
     let facts = source.facts();
     let faults = if facts.stores { source.faults() } else { Vec::new() };
     let warnings = RefCell::new(mqtt_warnings(&facts));
-    warnings
-        .borrow_mut()
-        .extend(facts.backup_report().and_then(|it| it.failure).map(|it| format!("backup fails: {it}")));
+    for (name, report) in [("backup", facts.backup_report()), ("tiering", facts.tiering_report())] {
+        warnings.borrow_mut().extend(report.and_then(|it| it.failure).map(|it| format!("{name} fails: {it}")));
+    }
     let note_warnings = |shards: &Vec<ShardSnapshot>| {
         warnings.borrow_mut().extend(shards.iter().flat_map(|shard| &shard.service).flat_map(|it| it.warnings.clone()));
     };

@@ -14,7 +14,7 @@ const KEY_ID: &str = "the-id-of-the-key";
 const KEY: &str = "the-secret-key";
 
 /// The server ends with the first.
-fn start() -> (KillOnDrop, Archive) {
+pub(super) fn start() -> (KillOnDrop, Archive) {
     let mut archive = Archive::directory();
     let [address, console] = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
     // A folder is a bucket.

@@ -1,10 +1,11 @@
-//! The continuous backup, and restores from it. Those of MQTT's sessions are in `mqtt::backups`.
+//! The continuous backup, restores from it, and tiering. Backups of MQTT's sessions are in `mqtt::backups`.
 
 mod bucket;
 mod channels;
 mod cluster;
 mod faults;
 mod streams;
+mod tiering;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -77,7 +77,7 @@ fn named_in(text: &str) -> BTreeSet<&str> {
 fn prometheus_watches_a_cluster() {
     skip_on_peer("/metrics");
     let archive = tempfile::tempdir().unwrap();
-    let backup = format!("\nleat {{ backup {{ url: {:?} }} }}", archive.path());
+    let backup = format!("\nleat {{ backup {{ url: {0:?} }}, tiering {{ url: {0:?} }} }}", archive.path());
     let mut cluster = Cluster::start_with(&[1, 1, 1], |_, settings| settings.top += &backup);
     let prometheus = Prometheus::start(&[0, 1, 2].map(|number| cluster[number].monitor_addr()));
     promtool(&["check", "rules", "--lint-fatal", RULES_PATH], "");

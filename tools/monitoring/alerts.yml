@@ -143,6 +143,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.instance }} lacks the last {{ $value | humanizeDuration }}"
+      - alert: LeatTieringFails
+        expr: leat_tiering_failing == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write or read archived messages: its disks fill, or readers wait"
       - alert: LeatCertificateExpires
         expr: leat_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -24,7 +24,8 @@ macro_rules! pages {
                      [sizing]: crate::cli::manual::sizing\n[start]: crate::cli::manual::start\n\
                      [store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
                      [streams]: crate::cli::manual::streams\n[system]: crate::cli::manual::system\n\
-                     [tenants]: crate::cli::manual::tenants\n[tls]: crate::cli::manual::tls\n\
+                     [tenants]: crate::cli::manual::tenants\n[tiering]: crate::cli::manual::tiering\n\
+                     [tls]: crate::cli::manual::tls\n\
                      [tracing]: crate::cli::manual::tracing\n[troubleshooting]: crate::cli::manual::troubleshooting\n\
                      [tuning]: crate::cli::manual::tuning\n[upgrading]: crate::cli::manual::upgrading\n\
                      [verify]: crate::cli::manual::verify\n"]
@@ -76,6 +77,8 @@ pages! {
         upgrading
         /// continuous backup to a directory or S3, and restoring from it
         backup
+        /// streams that are larger than the disks: old messages in a directory or S3
+        tiering
         /// what to do when a disk, a server or a majority is lost
         recovery
         /// coming from a stopped nats-server or nats-streaming-server, and going back

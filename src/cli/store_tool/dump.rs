@@ -10,7 +10,7 @@ use super::describe::{self, Bytes};
 use super::directory::{StoreDirectory, Unusable};
 use super::reading::{Reading, open};
 use crate::storage::log::{LogId, Message, StreamId};
-use crate::storage::stream::{Lookup, NEVER};
+use crate::storage::stream::{Lookup, NEVER, Stream};
 
 /// Finds a stream by its number or its name. A number goes before a name of the same digits.
 ///
@@ -64,6 +64,10 @@ pub(super) fn dump(
     out: &mut impl Write,
 ) -> io::Result<Vec<RangeInclusive<u64>>> {
     let (mut from, mut lost) = (*seqs.start(), Vec::new());
+    if let Some(archived) = reading.store.stream(of).map(Stream::archived_upto).filter(|upto| *upto >= from.max(1)) {
+        eprintln!("leat: the messages up to {archived} are in the archive of tiering, and are left out");
+        from = archived + 1;
+    }
     while let Some(Lookup::Found { seq, .. }) = reading.store.stream(of).map(|stream| stream.next(from))
         && seqs.contains(&seq)
     {

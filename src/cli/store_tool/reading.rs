@@ -65,6 +65,10 @@ impl<'a> Reading<'a> {
 
     /// Exact numbers of a stream; `None` if what they are counted from cannot be read.
     pub(crate) fn state(&mut self, of: StreamId) -> Option<State> {
+        if let Some(stream) = self.store.stream(of).filter(|stream| stream.archived_upto() > 0) {
+            // No tool reads the archive.
+            return Some(State { first_time: stream.earliest_time(), ..stream.rough_state() });
+        }
         loop {
             if let Some(state) = self.store.state(of).ok()? {
                 return Some(state);

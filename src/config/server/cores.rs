@@ -126,10 +126,21 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::block(
         &["backup"],
         "Continuous backup of all streams and channels; see `leat manual backup`",
-        |options, item, map, reader| options.recovery.backup = backup::read(item, map, reader),
+        |options, item, map, reader| options.recovery.backup = backup::read(item, map, reader, backup::BACKUP_INTERVAL),
         || rows(backup::KEYS),
     )
     .compared(compare!(recovery.backup, |_| String::new()))
+    .live()
+    .example(),
+    Key::<Options>::block(
+        &["tiering"],
+        "The archive for the old messages that policies name; see `leat manual tiering`",
+        |options, item, map, reader| {
+            options.recovery.tiering = backup::read(item, map, reader, backup::TIERING_INTERVAL)
+        },
+        || rows(backup::KEYS),
+    )
+    .compared(compare!(recovery.tiering, |_| String::new()))
     .live()
     .example(),
     switch!(

@@ -376,7 +376,11 @@ impl Chore {
             }
             Request::RaiseFormat { to, .. } => {
                 identity::allow(directory.path(), to).map(|()| Product::Nothing).map_err(|error| {
-                    let what = if to == Format::Compressed { "compressed" } else { "replicated" };
+                    let what = match to {
+                        Format::Compressed => "compressed",
+                        Format::Tiered => "archived",
+                        _ => "replicated",
+                    };
                     tracing::warn!(
                         "Streams are not {what}, as the format of the store cannot be raised: {error}; \
                          check the store's permissions and free space"

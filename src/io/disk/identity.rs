@@ -15,7 +15,7 @@ use crate::storage::log::{Format, StoreId};
 /// No identity is longer.
 const IDENTITY_BYTES_MAX: usize = 4096;
 /// The numbers of formats: what the logs may hold, and whether the store is encrypted. The last that fits is written.
-const FORMATS: [(u32, Format, bool); 10] = [
+const FORMATS: [(u32, Format, bool); 12] = [
     // The earlier formats. Their records are a subset of today's: no NAK delays, candidates for removal, long ranges in sets
     // of sequence numbers, marks of damage or transactions of several kinds, coarser TTLs, and the first version of removals.
     (1, Format::Plain, false),
@@ -29,6 +29,8 @@ const FORMATS: [(u32, Format, bool); 10] = [
     (8, Format::Replicated, true),
     (9, Format::Lineages, false),
     (10, Format::Lineages, true),
+    (11, Format::Tiered, false),
+    (12, Format::Tiered, true),
 ];
 
 /// Which store this is, as its files say.

@@ -10,11 +10,17 @@ use crate::storage::shared::{Description, Identity, Item};
 impl Home {
     /// See [`JetStream::identify`](crate::jetstream::JetStream::identify).
     pub(in crate::jetstream) fn identify(&self, of: StreamId) -> Option<(Identity, Option<u64>)> {
-        let entry = self.streams.get(of).filter(|entry| !entry.is_channel && !entry.recorded.is_restoring)?;
+        let entry = self.streams.get(of).filter(|entry| !entry.is_channel)?;
         // Streams that were restored from one backup differ in their salt.
         let id = entry.recorded.number.unwrap_or(entry.created as u64 ^ entry.recorded.salt.unwrap_or(0));
         let identity = Identity { account: entry.account_name.to_string(), name: entry.config.name.clone(), id };
-        Some((identity, entry.account.map(|_| self.mqtt.revision(of))))
+        Some((identity, entry.account.filter(|_| !entry.recorded.is_restoring).map(|_| self.mqtt.revision(of))))
+    }
+
+    /// Whether no publish would have to read an old message for a feature that the store does not know of.
+    pub(in crate::jetstream) fn suits_tiering(&self, of: StreamId) -> bool {
+        let config = self.streams.get(of).map(|entry| &entry.config);
+        config.is_some_and(|it| !it.allow_rollup_hdrs && !it.allow_msg_counter && it.engine(None).suits_tiering())
     }
 
     pub(in crate::jetstream) fn describe_for_backup(

@@ -47,6 +47,8 @@ pub(super) struct Charge {
     is_memory: bool,
     replicas: usize,
     bytes: i64,
+    /// Those of them that are in the archive. They count for the account, and not for the server.
+    archived: i64,
     memory: MemoryCharge,
     /// The stream may have another size by now.
     is_stale: bool,
@@ -114,6 +116,13 @@ impl Charge {
             account.usage.add_stored(self.replicas, self.is_memory, self.missing(bytes));
             self.bytes += self.missing(bytes);
         }
+        self.set_archived(server, self.archived as u64);
+    }
+
+    /// Comes after [`Charge::set`].
+    pub(super) fn set_archived(&mut self, server: &Server, bytes: u64) {
+        let bytes = bytes.min(self.bytes as u64) as i64;
+        server.accounts.add_held(false, std::mem::replace(&mut self.archived, bytes) - bytes);
     }
 
     /// Moves to the tier of a configuration, if that is another one. It has to be [set](Self::set) anew then.

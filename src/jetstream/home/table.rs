@@ -208,14 +208,16 @@ impl Streams {
         for of in self.grown.drain(..) {
             // It may have been deleted since.
             let Some(stream) = context.store.stream(of) else { continue };
+            let archived = stream.tier().map_or(0, |tier| tier.bytes);
             let memory_bytes = memory_of_record(context.store.stream_meta(of))
                 + stream.index_bytes()
                 + context.store.draft(of).map_or(0, |draft| draft.index_bytes());
             if let Some((entry, draft)) = self.led.get_mut(&of).zip(context.store.draft(of)) {
                 entry.charge.set(context.server, draft.bytes());
+                entry.charge.set_archived(context.server, archived);
                 entry.charge.set_memory(context.server, memory_bytes);
             } else if let Some(assigned) = self.assignments.get_mut(of) {
-                assigned.held.set(context.server, stream.config().is_memory(), stream.bytes());
+                assigned.held.set(context.server, stream.config().is_memory(), stream.bytes().saturating_sub(archived));
                 let account = assigned.assignment.as_ref().map(|assignment| &*assignment.account);
                 let consumer_bytes = context.store.committed_consumer_bytes(of);
                 assigned.held.set_memory(context.server, account, memory_bytes + consumer_bytes);

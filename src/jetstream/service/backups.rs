@@ -26,6 +26,10 @@ impl JetStream {
         self.homes[log].identify(of)
     }
 
+    pub(crate) fn suits_tiering(&self, log: usize, of: StreamId) -> bool {
+        self.homes[log].suits_tiering(of)
+    }
+
     pub(crate) fn describe(&self, now: &Clock, place: usize, log: &mut SharedLog, of: StreamId) -> Option<Description> {
         // Nothing is sent or drawn.
         let (out, random) = (&mut Outbox::default(), &mut fastrand::Rng::with_seed(0));

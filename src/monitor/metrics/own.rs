@@ -113,13 +113,30 @@ const BACKUP_GAUGES: &[Column<Report>] = &[
     ("leat_backup_failing", "1 while a failure has not been made good.", |it| it.failure.is_some().into()),
 ];
 
+const TIERING_COUNTERS: &[Column<Report>] = &[
+    ("leat_tiering_requests", "Requests to the archive, without their pages and retries.", |it| it.requests),
+    ("leat_tiering_uploaded_bytes", "Size of the objects that were written.", |it| it.uploaded_bytes),
+    ("leat_tiering_failures", "Attempts to write or read that have failed.", |it| it.failures),
+];
+
+const TIERING_GAUGES: &[Column<Report>] = &[
+    ("leat_tiering_archived_bytes", "Messages in the archive, of the streams that are led here.", |it| {
+        it.archived_bytes
+    }),
+    ("leat_tiering_pending_streams", "Streams with objects that are still to be written.", |it| {
+        it.pending_streams as u64
+    }),
+    ("leat_tiering_failing", "1 while a failure has not been made good.", |it| it.failure.is_some().into()),
+];
+
 pub(super) fn encode(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
     server(scrape, out)?;
     cores(&scrape.vitals, out)?;
     connections(scrape, out)?;
     accounts(scrape, out)?;
     logs(&scrape.vitals, out)?;
-    backup(&scrape.vitals, out)?;
+    archiver(scrape.vitals.facts.backup_report(), BACKUP_COUNTERS, BACKUP_GAUGES, out)?;
+    archiver(scrape.vitals.facts.tiering_report(), TIERING_COUNTERS, TIERING_GAUGES, out)?;
     jetstream(&scrape.vitals, out)?;
     streams(scrape, out)
 }
@@ -222,10 +239,15 @@ fn logs(Vitals { shards, .. }: &Vitals, out: &mut Families<'_>) -> fmt::Result {
     LOG_GAUGES.iter().try_for_each(|(name, help, value)| out.gauges(name, help, of_each(*value)))
 }
 
-fn backup(vitals: &Vitals, out: &mut Families<'_>) -> fmt::Result {
-    let Some(report) = vitals.facts.backup_report() else { return Ok(()) };
-    BACKUP_COUNTERS.iter().try_for_each(|(name, help, value)| out.counter(name, help, value(&report)))?;
-    BACKUP_GAUGES.iter().try_for_each(|(name, help, value)| out.gauge(name, help, value(&report)))
+fn archiver(
+    report: Option<Report>,
+    counters: &[Column<Report>],
+    gauges: &[Column<Report>],
+    out: &mut Families<'_>,
+) -> fmt::Result {
+    let Some(report) = report else { return Ok(()) };
+    counters.iter().try_for_each(|(name, help, value)| out.counter(name, help, value(&report)))?;
+    gauges.iter().try_for_each(|(name, help, value)| out.gauge(name, help, value(&report)))
 }
 
 fn jetstream(vitals: &Vitals, out: &mut Families<'_>) -> fmt::Result {

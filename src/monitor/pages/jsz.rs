@@ -317,10 +317,11 @@ impl Stats {
         // Counters must not fall when an account loses JetStream, or is deleted.
         let [requests, refusals] = all.accounts.values().next().map_or([0; 2], |any| any.usage.requests_of_retired());
         let sum = |number: fn(&Account) -> u64| all.accounts.values().map(number).sum::<u64>();
-        // Replicas that follow are charged to no account here.
-        let stored = |is_memory| match all.accounts.values().next().filter(|_| all.cluster.is_some()) {
-            Some(any) => count(any.usage.stored_by_all(is_memory)),
-            None => accounts.iter().map(|account| count(account.usage.stored(is_memory))).sum(),
+        // Replicas that follow are charged to no account here, and archived messages only to accounts.
+        let stored = |is_memory| {
+            let here = all.accounts.values().next().map_or(0, |any| count(any.usage.stored_by_all(is_memory)));
+            let charged = || accounts.iter().map(|account| count(account.usage.stored(is_memory))).sum();
+            if all.cluster.is_some() { here } else { here.min(charged()) }
         };
         Self {
             memory: stored(true),

@@ -168,7 +168,9 @@ impl System {
     /// Has changes written `now`, or in `full`, or only reports. A server without stores has nothing to say.
     fn backup(&self, body: &Body) -> Result<Outcome, Failure> {
         let facts = self.reporter.source.facts();
-        let Some(backup) = facts.backup.as_ref().filter(|_| facts.stores) else { return Ok(Outcome::Silence) };
+        let Some(backup) = facts.archivers.as_ref().map(|it| &it.backup).filter(|_| facts.stores) else {
+            return Ok(Outcome::Silence);
+        };
         let is_set = |name| body.get::<bool>(name).map_err(Failure::unreadable);
         let report = if is_set("now")? { backup.request(is_set("full")?) } else { backup.report() };
         report.map(|report| data(&report)).ok_or_else(|| Failure::undone("it has no backup in its configuration"))

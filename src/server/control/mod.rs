@@ -31,7 +31,7 @@ use tokio::sync::watch;
 
 use crate::auth::AccessTable;
 use crate::auth::accounts::trust::AccountTokens;
-use crate::backup::Backup;
+use crate::backup::Archivers;
 use crate::base::clock::Moment;
 use crate::base::version;
 use crate::config::{Options, host_and_port};
@@ -182,9 +182,9 @@ fn start(
     monitoring_tls.iter().for_each(|tls| server.ocsp.share_staples(&tls.get()));
     let monitoring_at = monitoring.as_ref().map(|found| (found.scheme, found.listens_on.clone()));
     let addresses = client_addresses(&options, &server);
-    let backup = Arc::new(Backup::new(Arc::new(server.monitor())));
+    let archivers = Arc::new(Archivers::new(Arc::new(server.monitor())));
     let source = Arc::new(BrokerSource {
-        backup: backup.clone(),
+        archivers: archivers.clone(),
         shared: server.shared.clone(),
         shards: server.monitor(),
         is_connected: server.outer.as_ref().map(Outer::is_connected),
@@ -242,7 +242,7 @@ fn start(
         tracing::info!("STREAM: Streaming Server is ready");
     }
     let running = Running {
-        backup,
+        archivers,
         server,
         role,
         options,
@@ -256,7 +256,7 @@ fn start(
         urls,
         ports_file,
     };
-    running.configure_backup();
+    running.configure_archivers();
     Ok(running)
 }
 
@@ -365,7 +365,7 @@ struct Running {
     monitoring_tls: Option<Current>,
     system: SystemThread,
     callouts: CalloutThread,
-    backup: Arc<Backup>,
+    archivers: Arc<Archivers>,
     reloads: Receiver<ReloadRequest>,
     events: Receiver<ControlEvent>,
     urls: Urls,
@@ -401,7 +401,7 @@ impl Running {
         // Whoever asks for a reload from now on finds nobody there.
         self.reloads = never();
         tracing::info!("Initiating Shutdown...");
-        self.backup.stop();
+        self.archivers.backup.stop();
         self.server.stop_listening();
         self.server.hand_over(HANDOVER_TIME);
         // While the clients here can still hear it.
@@ -427,7 +427,7 @@ impl Running {
                 recv(self.role.takeover()) -> lease => {
                     self.role.stop_waiting();
                     self.take_over(lease.map_err(|error| error.to_string())??, launcher.plan_import)?;
-                    self.configure_backup();
+                    self.configure_archivers();
                 }
                 recv(self.reloads) -> request => match request {
                     Ok(ReloadRequest::Configuration(outcome)) => _ = outcome.send(self.reload(launcher)),
@@ -495,7 +495,7 @@ impl InForce {
 
 /// The broker as monitoring sees it.
 struct BrokerSource {
-    backup: Arc<Backup>,
+    archivers: Arc<Archivers>,
     shared: Arc<ServerState>,
     shards: MonitorHandle,
     /// To the server whose clients NATS Streaming serves, if that is another one.
@@ -540,7 +540,7 @@ impl Source for BrokerSource {
                 Some(is_connected) if !is_connected.load(Ordering::Relaxed) => Readiness::Disconnected,
                 _ => Readiness::Accepting,
             },
-            backup: Some(self.backup.clone()),
+            archivers: Some(self.archivers.clone()),
             store_dir,
             stores: has_services,
             is_standby,

@@ -66,7 +66,7 @@ impl Running {
         self.write_files(&options);
         if had_jetstream && !has_jetstream {
             tracing::info!("Initiating JetStream Shutdown...");
-            self.backup.stop();
+            self.archivers.backup.stop();
             self.server.hand_over(HANDOVER_TIME);
             self.server.remove_services(DRAIN_TIME);
             tracing::info!("JetStream Shutdown");
@@ -85,7 +85,7 @@ impl Running {
         let now = InForce::now(&self.options, &self.server, SystemTime::now());
         *self.in_force.lock().unwrap_or_else(PoisonError::into_inner) = now;
         self.callouts.follow_table();
-        self.configure_backup();
+        self.configure_archivers();
         self.system.announce(Announcement::Reloaded);
         Ok(())
     }

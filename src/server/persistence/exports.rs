@@ -5,6 +5,7 @@ use std::ops::{Bound, RangeInclusive};
 
 use xxhash_rust::xxh3::Xxh3;
 
+use super::tiers::Tiers;
 use crate::backup::export::{Answer, Capture, Existing, Listed, Messages, Place, Slice, Task, Version};
 use crate::backup::names::{Protocol, Source};
 use crate::base::clock::Clock;
@@ -24,11 +25,12 @@ const MESSAGE_BYTES: usize = 64;
 const SLICE_BYTES: usize = 1 << 20;
 /// How often a task is tried that waits for a commit or a read.
 const POLL_NS: i64 = 1_000_000;
-const GONE: &str = "it is no longer served here";
+pub(super) const GONE: &str = "it is no longer served here";
 
 #[derive(Debug)]
 pub(super) struct Exports {
-    instance: u64,
+    pub(super) instance: u64,
+    pub(super) tiers: Tiers,
     /// The one whose turn is next comes first.
     jobs: VecDeque<(Place, Job)>,
 }
@@ -36,6 +38,7 @@ pub(super) struct Exports {
 /// What the tasks look at.
 pub(super) struct Services<'a> {
     pub(super) now: &'a Clock,
+    pub(super) instance: u64,
     pub(super) logs: &'a mut [SharedLog],
     pub(super) jetstream: Option<&'a JetStream>,
     pub(super) streaming: Option<&'a Streaming>,
@@ -69,14 +72,19 @@ struct Reading {
 impl Exports {
     pub(super) fn new() -> Self {
         // Not from the thread's generator, which decides the runs of the simulator.
-        Self { instance: getrandom::u64().unwrap_or_default(), jobs: VecDeque::new() }
+        Self { instance: getrandom::u64().unwrap_or_default(), tiers: Tiers::default(), jobs: VecDeque::new() }
     }
 
     /// Whoever has asked may have given up, so no answer is sure to arrive.
     pub(super) fn take(&mut self, services: &mut Services<'_>, task: Task) {
         match task {
             Task::Sources(known, answer) => _ = answer.send(Ok(services.sources(known))),
-            Task::List(after, answer) => _ = answer.send(Ok(self.list(services, after))),
+            Task::List(after, answer) => {
+                let (places, next) = services.page(after);
+                let _ =
+                    answer.send(Ok((places.into_iter().filter_map(|place| services.listed(place)).collect(), next)));
+            }
+            Task::Tier(task) => self.tiers.take(services, task),
             Task::Capture { place, after, anchor, answer } => {
                 let fingerprint =
                     (place.instance == self.instance).then(|| services.listed(place)?.fingerprint).flatten();
@@ -98,29 +106,12 @@ impl Exports {
         }
     }
 
-    fn list(&self, services: &Services<'_>, after: Option<Place>) -> (Vec<Listed>, Option<Place>) {
-        let (mut page, mut places) = (Vec::new(), 0);
-        for (log, SharedLog { store, .. }) in services.logs.iter().enumerate().skip(after.map_or(0, |it| it.log)) {
-            let from = after.filter(|it| it.log == log).map_or(Bound::Unbounded, |it| Bound::Excluded(it.of));
-            for of in store.streams.ids_from(from) {
-                let place = Place { instance: self.instance, log, of };
-                page.extend(services.listed(place));
-                places += 1 + store.consumer_count(of);
-                if places >= PAGE_PLACES {
-                    return (page, Some(place));
-                }
-            }
-        }
-        (page, None)
-    }
-
     /// Comes before the stores have their turn, in which they begin the reads.
     #[inline]
     pub(super) fn turn(&mut self, now: &Clock, logs: &mut [SharedLog], due: &mut Due) {
-        if !self.jobs.is_empty() {
-            due.again |= self.go_on(now, logs);
-            let poll = (!self.jobs.is_empty()).then(|| now.tick() + POLL_NS);
-            due.deadline = due.deadline.into_iter().chain(poll).min();
+        due.again |= !self.jobs.is_empty() && self.go_on(now, logs);
+        if self.tiers.plan(now, logs) || !self.jobs.is_empty() {
+            due.deadline = due.deadline.into_iter().chain([now.tick() + POLL_NS]).min();
         }
     }
 
@@ -216,16 +207,38 @@ impl Services<'_> {
         of_jetstream.into_iter().chain(of_streaming).collect()
     }
 
-    /// `None` for a stream of no protocol that runs here.
-    fn listed(&self, place @ Place { log, of, .. }: Place) -> Option<Listed> {
-        let store = &self.logs[log].store;
-        let listed = |protocol, (identity, revision): (Identity, Option<u64>)| {
-            let fingerprint = revision.and_then(|revision| fingerprint(store, of, revision));
-            Listed { place, protocol, identity, fingerprint }
-        };
-        let channel =
-            self.streaming.and_then(|it| it.identify(log, store, of)).map(|it| listed(Protocol::Streaming, it));
-        channel.or_else(|| Some(listed(Protocol::JetStream, self.jetstream?.identify(log, of)?)))
+    /// The next streams behind a place, and where to go on.
+    pub(super) fn page(&self, after: Option<Place>) -> (Vec<Place>, Option<Place>) {
+        let (mut page, mut places) = (Vec::new(), 0);
+        for (log, SharedLog { store, .. }) in self.logs.iter().enumerate().skip(after.map_or(0, |it| it.log)) {
+            let from = after.filter(|it| it.log == log).map_or(Bound::Unbounded, |it| Bound::Excluded(it.of));
+            for of in store.streams.ids_from(from) {
+                let place = Place { instance: self.instance, log, of };
+                page.push(place);
+                places += 1 + store.consumer_count(of);
+                if places >= PAGE_PLACES {
+                    return (page, Some(place));
+                }
+            }
+        }
+        (page, None)
+    }
+
+    /// With a revision if it is served here. `None` for a stream of no protocol that runs here.
+    pub(super) fn identify(&self, Place { log, of, .. }: Place) -> Option<(Protocol, Identity, Option<u64>)> {
+        let channel = self
+            .streaming
+            .and_then(|it| it.identify(log, &self.logs[log].store, of))
+            .map(|it| (Protocol::Streaming, it));
+        let (protocol, (identity, revision)) =
+            channel.or_else(|| Some((Protocol::JetStream, self.jetstream?.identify(log, of)?)))?;
+        Some((protocol, identity, revision))
+    }
+
+    fn listed(&self, place: Place) -> Option<Listed> {
+        let (protocol, identity, revision) = self.identify(place)?;
+        let fingerprint = revision.and_then(|revision| fingerprint(&self.logs[place.log].store, place.of, revision));
+        Some(Listed { place, protocol, identity, fingerprint })
     }
 
     fn describe(&mut self, Place { log, of, .. }: Place) -> Option<Description> {

@@ -23,5 +23,6 @@ mod outlet;
 mod replicating;
 mod service;
 pub(crate) mod start;
+mod tiers;
 
 pub(crate) use start::{KEY_OF_STREAMING, key_in_environment, shell_word, store_of_reference};

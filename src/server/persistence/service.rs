@@ -176,7 +176,10 @@ impl Service for Persistence {
         let (jetstream, streaming) = (self.jetstream.as_ref(), self.streaming.as_ref());
         let task = task.downcast().expect("only the backup sends these");
         if !self.stops {
-            self.exports.take(&mut Services { now, logs: &mut self.logs, jetstream, streaming }, *task);
+            self.exports.take(
+                &mut Services { now, instance: self.exports.instance, logs: &mut self.logs, jetstream, streaming },
+                *task,
+            );
         }
     }
 
@@ -215,6 +218,7 @@ impl Service for Persistence {
             let jetstream = self.jetstream.as_mut().map(|jetstream| jetstream.outlet(index, now));
             log.store.set_memory_supply(self.budget.supply());
             let next = outlet::turn(log, now, around, streaming, jetstream, out);
+            due.again |= self.exports.tiers.pass_reads(now, self.exports.instance, index, log);
             self.places.report_load(now.tick(), log);
             let cache = log.store.cache.figures();
             let limit = size.review(now.tick(), cache, &self.budget, self.caches_grow);
@@ -303,6 +307,7 @@ impl Service for Persistence {
             warnings: aside
                 .chain(self.jetstream.iter().flat_map(JetStream::warnings))
                 .chain(self.streaming.as_ref().and_then(|it| it.warning()))
+                .chain(self.exports.tiers.warning())
                 .collect(),
             details,
         }

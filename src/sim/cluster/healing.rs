@@ -14,6 +14,10 @@ const EMPTY_BYTES_MAX: u64 = 10 << 20;
 impl World {
     pub(super) fn recover(&mut self) {
         self.heal();
+        if self.shared.archive.is_some() {
+            // A read that has failed is tried again after a second.
+            self.run_for(1_200 * MS);
+        }
         self.write_to_all();
         self.check_replicas();
         self.check_erasures();
@@ -114,6 +118,10 @@ impl World {
             let mut process = self.servers[index].process.take().expect("all servers run");
             // A small cache keeps what was read only until the end of the turn.
             process.take_outcomes();
+            self.shared
+                .archive
+                .iter()
+                .for_each(|it| process.mover.answer_reads(&process.clock, &mut process.store, it));
             let answer = ask(self, &mut process.store);
             self.servers[index].process = Some(process);
             if let Some(answer) = answer {
@@ -185,6 +193,14 @@ impl World {
         // One that is not flushed yet may hold a copy of an entry that was not applied when it began.
         self.await_that(30, "checkpoints end", |world| {
             world.sound_stores().all(|(_, store)| !store.log().is_checkpointing())
+        });
+        self.await_that(30, "erased messages leave the archive", |world| {
+            let Some(archive) = &world.shared.archive else { return true };
+            world.histories.iter().all(|history| {
+                let processes = world.servers.iter().flat_map(|server| &server.process);
+                let mut tiers = processes.filter_map(|it| it.store.stream(it.groups.find(history.id)?)?.tier());
+                tiers.all(|tier| archive.serials(tier).all(|serial| !history.erased.contains(&serial)))
+            })
         });
         let mut left = Vec::new();
         for history in self.histories.iter().filter(|it| !it.is_deleted && !it.compresses) {

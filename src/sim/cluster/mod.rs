@@ -3,7 +3,7 @@
 //!
 //! Up to three groups with two to five members, in files or in memory, have limits and retentions of all kinds
 //! (`history`), and their members change (`roster`). Clients ask every server that takes itself for a leader (`load`), and faults hit in between (`world`).
-//! Segments and caches are small, so cleaning, checkpoints and transfers are frequent.
+//! In some runs, leaders move old messages to an `archive`. Segments and caches are small, so cleaning, checkpoints and transfers are frequent.
 //!
 //! Checked at each step:
 //!
@@ -28,6 +28,7 @@
 //! checks notice a broken rule, `filling` that full disks can be emptied, and `stopping` what happens beyond the promise.
 //! For 200,000 seeds: `tools/sim-long.py --count 20000 sim::cluster`.
 
+mod archive;
 pub(super) mod broken;
 mod filling;
 mod healing;
@@ -41,6 +42,7 @@ mod world;
 
 use std::hash::Hasher as _;
 
+use self::archive::Archive;
 use self::world::{Fault, World};
 use super::branches::reaches;
 use super::seeds::seeds;
@@ -145,6 +147,27 @@ fn changing_members() {
     let faults =
         [&[Fault::ChangedMembers; 12], OF_NETWORK, OF_PROCESSES, &[Fault::StalledDisk, Fault::Wipe, Fault::Wipe]];
     withstands(&faults, &[Branch::ReturnToNewHistory]);
+}
+
+#[test]
+fn tiering() {
+    let faults = [
+        OF_NETWORK,
+        OF_OPERATORS,
+        OF_PROCESSES,
+        OF_DISKS,
+        &[Fault::ArchiveAway; 3],
+        &[Fault::Wipe; 3],
+        &[Fault::FlippedBits],
+    ];
+    let commits = seeds(6).map(|seed| {
+        let mut world = World::new(seed);
+        world.shared.archive = Some(Archive::new(&mut world.shared.rng));
+        world.suffer(&faults.concat());
+        world.recover();
+        world.shared.archive.map_or(0, |archive| archive.commits)
+    });
+    assert!(commits.sum::<u64>() > 0 || !super::seeds::are_fixed());
 }
 
 #[test]

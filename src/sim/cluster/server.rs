@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::archive::Mover;
 use super::history::{History, serials_in};
 use super::load::{Ask, Leader, Tenure};
 use super::network::{Network, Port, Signal};
@@ -67,6 +68,7 @@ pub(super) struct Process {
     compared: BTreeMap<usize, EntryId>,
     last_entries: BTreeMap<usize, EntryId>,
     protocol: Protocol,
+    pub(super) mover: Mover,
     pub(super) phase: Phase,
 }
 
@@ -177,6 +179,7 @@ impl Server {
             compared: BTreeMap::new(),
             last_entries: BTreeMap::new(),
             protocol: Protocol::default(),
+            mover: Mover::default(),
             phase: Phase::Serving,
         };
         let birth = if std::mem::replace(&mut self.has_run, true) { Birth::Late } else { Birth::Fresh };
@@ -233,6 +236,10 @@ impl Server {
         let process = self.enter(now).expect("only a process takes turns");
         process.take_events(index, shared, histories);
         process.store.set_free_space(free.unwrap_or(1 << 40));
+        // The others tell no server that it may write objects.
+        if shared.is_calm && shared.archive.is_some() {
+            process.groups.raise_version(&process.clock, &mut process.store, ClusterVersion::LATEST);
+        }
         // After a pause, clients may be heard before the other servers.
         if shared.rng.bool() {
             process.serve(shared, histories);
@@ -260,6 +267,8 @@ impl Server {
             for group in Vec::from_iter(process.tenures.keys().copied()) {
                 waits |= process.leader(group, shared, histories).is_some_and(|mut leader| leader.go_on());
             }
+            let led = Vec::from_iter(process.tenures.iter().map(|(group, tenure)| (*group, tenure.of)));
+            process.mover.go_on(&process.clock, &mut process.store, shared, &led);
             let port = &mut Port { network, from: index, now };
             let next = process.groups.end_turn(&process.clock, &mut process.store, port);
             process.take_events(index, shared, histories);
@@ -289,6 +298,8 @@ impl Server {
         let due = deadline.into_iter().chain(next.deadline).min();
         let due = due
             .map(|tick| process.started_at.saturating_add((tick.nanos() as i64).saturating_mul(1000) / self.pace + 1));
+        let moves_at = takes_part.then(|| process.mover.take_reads(&process.clock, &mut process.store, shared));
+        let due = due.into_iter().chain(moves_at.flatten()).min();
         process.due = if again { Some(now) } else { due }.map(|due| due.max(now + TURN_NS));
         for request in &requests {
             if let Request::Commit { id, data, .. } = request {
@@ -411,6 +422,10 @@ impl Process {
             let is_replaced = before.is_some_and(|before| replica.unapplied().all(|entry| entry.id != before));
             shared.delicate_moments += u64::from(is_replaced);
             if replica.is_incomplete() {
+                // It has confirmed entries, and is no copy of them until its transfer has ended.
+                if replica.owes_more() {
+                    history.forgetful.entry(index).or_insert(replica.applied().index);
+                }
                 shared.delicate_moments += u64::from(self.compared.remove(&group).is_some());
                 continue;
             }

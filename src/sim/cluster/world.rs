@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _};
 
+use super::archive::Archive;
 use super::history::{History, tag};
 use super::load::Ask;
 use super::network::Network;
@@ -43,6 +44,7 @@ pub(super) enum Fault {
     CutLog,
     /// While the server runs, or while it is off.
     FlippedBits,
+    ArchiveAway,
 }
 
 /// What all servers and clients use.
@@ -51,6 +53,7 @@ pub(super) struct Shared {
     pub(super) now: Time,
     pub(super) servers: usize,
     pub(super) limits: Limits,
+    pub(super) archive: Option<Archive>,
     /// One message in so many has several hundred KiB.
     pub(super) large_one_in: u32,
     /// Messages are erased only while a member is away, so that no other erasure makes up for a missed one.
@@ -126,6 +129,7 @@ impl World {
                 now: 0,
                 servers: count,
                 limits,
+                archive: None,
                 large_one_in: [30, 150, 1_000][rng.usize(..3)],
                 erases_seldom: matches!(seed % 8, 0 | 2 | 6),
                 is_calm: false,
@@ -350,6 +354,7 @@ impl World {
                 let process = server.enter(now).expect("it runs");
                 process.store.clean_all(&process.clock);
             }
+            Fault::ArchiveAway => self.shared.archive.iter_mut().for_each(|archive| archive.away_until = until),
             Fault::Wipe | Fault::CutLog | Fault::FlippedBits => self.damage(fault, index, until),
             Fault::Stop | Fault::StepDown | Fault::DeletedGroup | Fault::Cleaning => {}
         }

@@ -25,6 +25,8 @@ pub enum Format {
     Replicated,
     /// Their states have lineages.
     Lineages,
+    /// Streams whose oldest messages are in an archive too.
+    Tiered,
 }
 
 /// Names a request in its answer; never used twice while a log is open.
@@ -191,6 +193,8 @@ pub enum DiskFault {
     Missing,
     /// In the place of the file there is something else: a directory, a FIFO, a socket, a device.
     NoFile(&'static str),
+    /// The message is in an archive, which does not give it.
+    Archive,
 }
 
 impl DiskFault {
@@ -219,7 +223,7 @@ impl DiskFault {
                 matches!(*errno, libc::EIO | libc::ENODATA | libc::EILSEQ | libc::EBADMSG | libc::EUCLEAN)
             }
             Self::Missing | Self::NoFile(_) => true,
-            Self::Full | Self::Short => false,
+            Self::Full | Self::Short | Self::Archive => false,
         }
     }
 }
@@ -232,6 +236,7 @@ impl fmt::Display for DiskFault {
                 "the limit for the size of files is reached: LimitFSIZE=infinity in the systemd unit, or ulimit -f unlimited",
             ),
             Self::Io(errno) => write!(f, "{}", std::io::Error::from_raw_os_error(*errno)),
+            Self::Archive => f.write_str("the archive does not give the message"),
             Self::Short => f.write_str("fewer bytes than asked for"),
             Self::Missing => f.write_str("the file is not there"),
             Self::NoFile(what) => write!(f, "{what} where a file belongs"),

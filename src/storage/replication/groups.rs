@@ -176,6 +176,9 @@ impl Groups {
         if version >= ClusterVersion::WAITS {
             store.replicas.allow_replicated_waits();
         }
+        if version >= ClusterVersion::TIERS {
+            store.replicas.allow_tiers();
+        }
         if version <= self.common.version {
             return;
         }

@@ -58,7 +58,7 @@ impl SharedLog {
         match self.store.log().fault() {
             // With copy on write, even a write within a file needs space.
             Some(DiskFault::Full) => true,
-            Some(DiskFault::Short) | None => self.store.log().is_full(),
+            Some(DiskFault::Short | DiskFault::Archive) | None => self.store.log().is_full(),
             Some(DiskFault::Io(_) | DiskFault::Missing | DiskFault::NoFile(_)) => false,
         }
     }

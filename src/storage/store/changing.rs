@@ -195,11 +195,12 @@ impl Store {
             return Ok(None);
         }
         if slot.replica.is_some() {
+            self.tiering().note_erasure(of, seq);
             let after = self.remove(now, of, seq)?;
             self.streams.record_erasure(of, seq);
             return Ok(Some(after));
         }
-        let segments = slot.stream.segments_of(seq).collect::<Vec<_>>();
+        let segments = Vec::from_iter(slot.stream.segments_to_erase(seq));
         if let Some(copy) = self.cleaner.moving(of, seq) {
             // The stream forgets the old place when it learns the new one.
             if !segments.iter().all(|segment| self.log.is_to_be_erased(*segment)) {
@@ -208,6 +209,7 @@ impl Store {
             self.log.expedite(copy);
             return Ok(None);
         }
+        self.tiering().note_erasure(of, seq);
         let after = self.remove(now, of, seq)?;
         if segments.is_empty() {
             return Ok(Some(after));
@@ -305,9 +307,12 @@ impl Streams {
     /// when those are placed; `stored` are the new ones of a stream in memory.
     pub(super) fn commit(&mut self, log: &mut Log, of: StreamId, proof: Option<&Durable>, stored: &[Named<'_>]) {
         let Some((stream, draft, mut observer)) = self.observe(log, of) else { return };
-        let before = stream.last_seq();
+        let (before, archived) = (stream.last_seq(), stream.archived_upto());
         draft.commit(stream, proof, &mut observer);
         let counted_upto = if stream.config().is_memory() { stream.last_seq() } else { before };
+        if stream.archived_upto() != archived {
+            self.note_resized(of);
+        }
         self.appeared(of, stored);
         self.heed_removals(of, counted_upto);
         self.pass_purged(of);

@@ -45,6 +45,9 @@
 //! **Indexes** of segments say where single messages are and which have a subject (`reads/indexed`). They are derived, and
 //! every question has an answer without them.
 //!
+//! **Tiering** moves the oldest messages of a stream to an archive (`tiering.rs`), from which they are read like others
+//! (`reads/archive.rs`).
+//!
 //! **Replicas** are streams whose records are committed by a Raft group, and not by the log alone (`replica/`). What
 //! cannot be read of one is fetched from another (`replica/repair.rs`), and looked for in the background (`scrub.rs`).
 //!
@@ -76,6 +79,7 @@ mod scrub;
 mod set;
 mod settling;
 mod streams;
+mod tiering;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -90,6 +94,7 @@ pub(crate) use delivery::consumers_served;
 pub use key_values::Values;
 pub use notice::{FileOf, Notice};
 pub use opening::{Opened, Report};
+pub(crate) use reads::archive::{ArchiveFault, ArchiveRead, ArchivedRun};
 pub use reads::cache::CacheFigures;
 pub use reads::indexed::Indexing;
 pub(crate) use reads::search::Backwards;
@@ -101,6 +106,7 @@ pub use replica::repair::{RepairFigures, Supply, Supplying};
 pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
 pub use scrub::Scrubbing;
 pub(crate) use set::{FrozenValues, Set};
+pub(crate) use tiering::Plan;
 pub use turn::Next;
 
 use crate::base::clock::{Tick, Time};

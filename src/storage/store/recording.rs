@@ -141,6 +141,10 @@ impl Observer for StreamObserver<'_> {
         }
     }
 
+    fn archived(&mut self, segment: SegmentNo) {
+        self.log.erase_originals(segment);
+    }
+
     fn gone(&mut self, seqs: RangeInclusive<u64>) {
         *self.memory_bytes -= self.memory.remove(seqs);
     }

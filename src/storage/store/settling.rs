@@ -142,7 +142,10 @@ impl Store {
             Indexed::Known(()) => true,
             Indexed::Wait => false,
             Indexed::Unknown => {
-                let Some(gathering) = self.reader().gather(of, block) else { return false };
+                let Some(gathering) = self.reader().gather(of, block) else {
+                    self.tiering().write_off(now, of);
+                    return false;
+                };
                 let details = gathering.details();
                 self.writer()
                     .decide_unasked(now, of, |stream, draft, recorder| draft.supply(stream, now, details, recorder));

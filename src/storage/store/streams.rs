@@ -9,6 +9,7 @@ use std::ops::Bound;
 use super::delivery::audience::Removed;
 use super::recording::StreamObserver;
 use super::replica::Leadership;
+use super::tiering::Upload;
 use super::{ConsumerKey, ConsumerSlot, StreamSlot, Wake};
 use crate::base::clock::Tick;
 use crate::storage::consumer::Consumer;
@@ -28,6 +29,7 @@ pub(crate) struct Streams {
     removed: Removed,
     /// Streams whose size has changed without a request.
     resized: Vec<StreamId>,
+    pub(super) uploads: BTreeMap<StreamId, Upload>,
 }
 
 impl Streams {
@@ -43,6 +45,7 @@ impl Streams {
     }
 
     pub(super) fn remove(&mut self, of: StreamId) -> Option<Box<StreamSlot>> {
+        self.uploads.remove(&of);
         self.slots.remove(&of).inspect(|slot| self.memory_bytes -= slot.memory.bytes())
     }
 

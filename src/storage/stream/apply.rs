@@ -24,6 +24,8 @@ impl Stream {
                 self.remove_known(Known { seq, time: 0, subject, size, record }, cause, observer);
             }
             Change::WriteOff { bytes } => (self.bytes, self.losses.counts_lost_bytes) = (self.bytes - bytes, false),
+            Change::Archive(archived) => self.apply_archived(&archived, observer),
+            Change::Taint { seq } => self.places.tier.iter_mut().for_each(|tier| tier.taint(seq)),
             Change::Configure(config) => {
                 self.config = config;
                 if !self.config.lists_subjects(self.grain) {
@@ -44,7 +46,9 @@ impl Stream {
     /// Lets go of what only removed messages have needed. Comes after the changes of a commit.
     pub(super) fn tidy(&mut self) {
         self.lifetimes.expiry.prune(|seq| seq >= self.first && !self.deleted.contains(seq));
-        self.places.index.forget_below(self.needed_from());
+        let needed_from = self.needed_from();
+        self.places.tier.iter_mut().for_each(|tier| tier.forget_below(needed_from));
+        self.places.index.forget_below(needed_from.max(self.archived_upto() + 1));
         self.head.shrink();
     }
 
@@ -201,6 +205,7 @@ impl Stream {
         self.subjects.clear();
         self.places.index.clear();
         self.places.pieces.clear();
+        self.places.tier.iter_mut().for_each(|tier| tier.forget_below(u64::MAX));
         self.move_first(self.last + 1);
         if cause != Cause::Consumed {
             observer.removed(removed);
@@ -230,6 +235,8 @@ impl Stream {
         self.bytes = self.bytes.saturating_sub(size);
         if self.config.is_memory() {
             observer.gone(known.seq..=known.seq);
+        } else if let Some(tier) = self.places.tier.as_mut().filter(|tier| known.seq <= tier.upto()) {
+            tier.release(known.seq, known.size);
         } else {
             self.places.release(known.seq, known.record, observer);
         }

@@ -17,6 +17,8 @@
 //! | 3 | [`Change::Skip`] | number, time |
 //! | 4 | the same with an id | number, time, 16 bytes |
 //! | 5 | [`Change::Remove`] for [`Cause::Lost`], only of replicas | as 2 |
+//! | 6 | [`Change::Archive`] | the last number of the object, and [`Archived`] as protobuf with its length |
+//! | 7 | [`Change::Taint`] | number |
 //!
 //! A number is its signed distance from the number before it, or from `at`.
 //!
@@ -27,7 +29,7 @@
 use std::sync::Arc;
 
 use super::config::SEQ_MAX;
-use super::{Config, Flaw};
+use super::{Archived, Config, Flaw};
 use crate::storage::log::Time;
 use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
 
@@ -47,6 +49,10 @@ pub(crate) enum Change<T> {
     WriteOff { bytes: u64 },
     /// The configuration is replaced.
     Configure(Arc<Config>),
+    /// The messages of an object are read from there from now on.
+    Archive(Arc<Archived>),
+    /// The message is being erased, so an object that has it is to be written again.
+    Taint { seq: u64 },
 }
 
 /// What a stream keeps track of for a message.
@@ -92,6 +98,8 @@ const REMOVE: u64 = 2;
 const SKIP: u64 = 3;
 const SKIP_WITH_ID: u64 = 4;
 const LOSE: u64 = 5;
+const ARCHIVE: u64 = 6;
+const TAINT: u64 = 7;
 
 impl<T> Stored<T> {
     #[inline]
@@ -114,6 +122,8 @@ impl<T> Change<T> {
             }
             Self::WriteOff { bytes } => Change::WriteOff { bytes },
             Self::Configure(ref config) => Change::Configure(Arc::clone(config)),
+            Self::Archive(ref archived) => Change::Archive(Arc::clone(archived)),
+            Self::Taint { seq } => Change::Taint { seq },
         }
     }
 }
@@ -135,6 +145,8 @@ pub(super) fn encode<'a>(mut at: u64, changes: impl Iterator<Item = Change<&'a [
             Change::Remove { first, cause: Cause::Lost, .. } => (LOSE, first),
             Change::Remove { first, .. } => (REMOVE, first),
             Change::Account { seq, .. } => (ACCOUNT, seq),
+            Change::Archive(ref archived) => (ARCHIVE, archived.object.last_seq),
+            Change::Taint { seq } => (TAINT, seq),
         };
         match written_at.replace(at) {
             None => {
@@ -162,6 +174,8 @@ pub(super) fn encode<'a>(mut at: u64, changes: impl Iterator<Item = Change<&'a [
                 put_bytes(out, if subject == subject_before { b"" } else { subject });
                 subject_before = subject;
             }
+            Change::Archive(archived) => put_bytes(out, &prost::Message::encode_to_vec(&*archived)),
+            Change::Taint { .. } => {}
             Change::Store(_) | Change::WriteOff { .. } | Change::Configure(_) => unreachable!("they have no tag"),
         }
     }
@@ -194,6 +208,8 @@ pub(super) fn decode(record: &[u8]) -> Result<Vec<Recorded<'_>>, Flaw> {
             ACCOUNT => account(reader, seq, &mut subject)?,
             REMOVE => range(reader, seq, Cause::Other)?,
             LOSE => range(reader, seq, Cause::Lost)?,
+            ARCHIVE => Change::Archive(Arc::new(Archived::read(reader.bytes()?)?)),
+            TAINT => Change::Taint { seq },
             SKIP | SKIP_WITH_ID => {
                 let time = reader.signed()?;
                 let id = (tag == SKIP_WITH_ID).then(|| reader.array().map(u128::from_le_bytes)).transpose()?;

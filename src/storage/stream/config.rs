@@ -308,6 +308,11 @@ impl Config {
         Ok(())
     }
 
+    /// Whether no publish would have to read an old message, and messages go mostly from the front.
+    pub(crate) fn suits_tiering(&self) -> bool {
+        !self.is_memory() && self.retention == Retention::Limits && self.max_per_subject.is_none() && !self.allow_expiry
+    }
+
     /// Whether messages are kept in memory only.
     #[must_use]
     pub(crate) fn is_memory(&self) -> bool {

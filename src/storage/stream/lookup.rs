@@ -55,7 +55,10 @@ impl Stream {
             let block = Block { from, upto: self.last, position: None };
             return if from <= block.upto { Lookup::Read(block) } else { Lookup::None };
         }
-        let stretch = self.places.index.stretch_of_time(time);
+        if let Some(block) = self.tier().and_then(|tier| tier.block_of_time(from, time)) {
+            return Lookup::Read(block);
+        }
+        let (from, stretch) = (from.max(self.archived_upto() + 1), self.places.index.stretch_of_time(time));
         stretch.map_or(Lookup::None, |at| self.read(from.max(at.entry.first_seq), self.last))
     }
 
@@ -141,15 +144,20 @@ impl Stream {
         let low = low.max(sure + 1).max(self.first);
         if low <= high {
             let mask = if is_complete { self.mask_of(filter) } else { index::places::ANY };
-            for stretch in self.places.index.stretches_back(high) {
+            let logged = self.archived_upto() + 1;
+            for stretch in self.places.index.stretches_back(high).take_while(|it| it.upto.min(high) >= logged) {
+                let first = stretch.entry.first_seq.max(logged);
                 if stretch.mask & mask != 0 {
-                    let (from, upto) = (stretch.entry.first_seq.max(low), stretch.upto.min(high));
+                    let (from, upto) = (first.max(low), stretch.upto.min(high));
                     let block = Block { from, upto, position: Some(stretch.entry.position) };
                     return if from <= upto { Lookup::Read(block) } else { self.found_or_none(sure) };
                 }
-                if stretch.entry.first_seq <= low {
+                if first <= low {
                     return self.found_or_none(sure);
                 }
+            }
+            if let Some(block) = self.tier().and_then(|tier| tier.last_block(low, high, mask)) {
+                return Lookup::Read(block);
             }
             if self.config.is_memory() {
                 return self.block_back(low, high).map_or(Lookup::None, Lookup::Read);
@@ -251,6 +259,9 @@ impl Stream {
             let needed = self.next_needed(from).unwrap_or(upto);
             return Some(Block { from, upto: upto.min(needed + MEMORY_BLOCK - 1), position: None });
         }
+        if let Some(block) = self.tier().and_then(|tier| tier.block_from(from, upto)) {
+            return Some(block);
+        }
         let stretch = self.places.index.stretch(from)?;
         Some(Block { from, upto: upto.min(stretch.upto), position: Some(stretch.entry.position) })
     }
@@ -275,8 +286,11 @@ impl Stream {
             let live = self.deleted.prev_absent(upto);
             return Some(Block { from: from.max(live.saturating_sub(MEMORY_BLOCK - 1)), upto, position: None });
         }
+        if let Some(block) = self.tier().and_then(|tier| tier.block_back(from, upto)) {
+            return Some(block);
+        }
         let stretch = self.places.index.stretch(upto)?;
-        let from = from.max(stretch.entry.first_seq).min(upto);
+        let from = from.max(stretch.entry.first_seq).max(self.archived_upto() + 1).min(upto);
         Some(Block { from, upto, position: Some(stretch.entry.position) })
     }
 
@@ -288,6 +302,10 @@ impl Stream {
         if self.config.is_memory() {
             return self.read(low, high);
         }
+        if let Some(block) = self.tier().and_then(|tier| tier.first_block(low, high, mask)) {
+            return Lookup::Read(block);
+        }
+        let low = low.max(self.archived_upto() + 1);
         for stretch in self.places.index.stretches(low).take_while(|stretch| stretch.entry.first_seq <= high) {
             let (from, upto) = (stretch.entry.first_seq.max(low), stretch.upto.min(high));
             if stretch.mask & mask != 0 && from <= upto {
@@ -298,7 +316,8 @@ impl Stream {
     }
 
     fn found(&self, seq: u64) -> Lookup {
-        let position = self.places.index.stretch(seq).map(|stretch| stretch.entry.position);
+        let stretch = self.places.index.stretch(seq).filter(|_| seq > self.archived_upto());
+        let position = stretch.map(|stretch| stretch.entry.position);
         Lookup::Found { seq, block: Block { from: seq, upto: seq, position } }
     }
 
@@ -323,7 +342,7 @@ impl Stream {
     /// Where the log holds a message that [`Stream::is_needed`]: the batch at which its stretch of the index begins.
     #[must_use]
     pub fn place_of(&self, seq: u64) -> Option<Position> {
-        if self.config.is_memory() || seq > self.places.placed || !self.is_needed(seq) {
+        if self.config.is_memory() || seq > self.places.placed || seq <= self.archived_upto() || !self.is_needed(seq) {
             return None;
         }
         let stretch = self.places.index.stretch(seq);
@@ -332,7 +351,9 @@ impl Stream {
 
     /// A time that is known without a read, and is not after that of the first message.
     pub(crate) fn earliest_time(&self) -> Option<Time> {
-        self.first_time.or_else(|| Some(self.places.index.stretch(self.first)?.entry.first_time))
+        self.first_time
+            .or_else(|| self.tier()?.earliest_time(self.first))
+            .or_else(|| Some(self.places.index.stretch(self.first)?.entry.first_time))
     }
 
     /// Whether a message is needed, and the batch at `batch` may hold its valid record (or the first part of it).
@@ -348,7 +369,7 @@ impl Stream {
         within: RangeInclusive<u64>,
         accepts: impl Fn(Position) -> bool,
     ) -> RangeInclusive<u64> {
-        let (low, high) = (*within.start(), self.places.placed.min(*within.end()));
+        let (low, high) = ((*within.start()).max(self.archived_upto() + 1), self.places.placed.min(*within.end()));
         let back = self.places.index.stretches_back(seq).take_while(|at| at.upto >= low && accepts(at.entry.position));
         let forth =
             self.places.index.stretches(seq).take_while(|at| at.entry.first_seq <= high && accepts(at.entry.position));
@@ -361,7 +382,7 @@ impl Stream {
         self.places.index.stretch(seq).map_or(seq, |stretch| stretch.upto.min(self.places.placed).max(seq))
     }
 
-    /// The segments in which a message that [`Stream::is_needed`] lies: several if it is in parts.
+    /// The segments in which a message that [`Stream::is_needed`] lies: several if it is in parts, none if it is archived.
     pub(crate) fn segments_of(&self, seq: u64) -> impl Iterator<Item = SegmentNo> + '_ {
         let place = self.place_of(seq).map(Position::segment);
         let pieces = self.places.pieces.get(&seq).filter(|_| place.is_some()).into_iter().flatten();
@@ -392,24 +413,36 @@ impl Stream {
 pub(crate) struct Extent {
     blocks: VecDeque<Block>,
     deleted: Seqs,
+    /// Those with its archived messages, which the stream may forget.
+    objects: Vec<Object>,
 }
 
 impl Stream {
-    /// All messages.
+    /// The messages of a range.
     #[must_use]
-    pub(crate) fn extent(&self) -> Extent {
-        let block =
-            |from: u64, upto: u64, position| Block { from: from.max(self.first), upto: upto.min(self.last), position };
-        let blocks = if self.config.is_memory() {
-            [block(self.first, self.last, None)].into()
-        } else {
-            self.places
-                .index
-                .stretches(self.first)
-                .map(|at| block(at.entry.first_seq, at.upto, Some(at.entry.position)))
-                .collect()
-        };
-        Extent { blocks, deleted: self.deleted.clone() }
+    pub(crate) fn extent(&self, seqs: RangeInclusive<u64>) -> Extent {
+        let (first, last) = (self.first.max(*seqs.start()), self.last.min(*seqs.end()));
+        let logged = if self.config.is_memory() { last + 1 } else { first.max(self.archived_upto() + 1) };
+        let stretches = self.places.index.stretches(logged).take_while(|at| at.entry.first_seq <= last);
+        let placed = stretches.map(|at| Block {
+            from: at.entry.first_seq.max(logged),
+            upto: at.upto.min(last),
+            position: Some(at.entry.position),
+        });
+        let blocks = [Block { from: first, upto: last.min(logged - 1), position: None }].into_iter().chain(placed);
+        let objects = self.tier().into_iter().flat_map(|tier| tier.objects_in(first..=last));
+        Extent {
+            blocks: blocks.filter(|it| it.from <= it.upto).collect(),
+            deleted: self.deleted.clone(),
+            objects: objects.copied().collect(),
+        }
+    }
+
+    /// The messages in the log that are owed.
+    pub(crate) fn extent_of_owed(&self) -> Extent {
+        let seqs = self.owed.ranges_in(self.archived_upto() + 1..=u64::MAX).flatten();
+        let blocks = seqs.map(|seq| Block { from: seq, upto: seq, position: self.place_of(seq) });
+        Extent { blocks: blocks.collect(), ..Extent::default() }
     }
 
     /// Those of these messages that live.
@@ -419,7 +452,11 @@ impl Stream {
             Lookup::Found { block, .. } => Some(block),
             Lookup::None | Lookup::Read(_) => None,
         });
-        Extent { blocks: blocks.collect(), deleted: Seqs::default() }
+        let (blocks, mut objects) = (VecDeque::from_iter(blocks), Vec::new());
+        for object in blocks.iter().filter_map(|block| self.tier()?.object_of(block.from)) {
+            objects.extend((objects.last() != Some(object)).then_some(*object));
+        }
+        Extent { blocks, deleted: Seqs::default(), objects }
     }
 }
 
@@ -434,6 +471,11 @@ impl Extent {
             self.blocks.pop_front();
         }
         None
+    }
+
+    /// The object that had one of its messages, if that was archived.
+    pub(crate) fn object_of(&self, seq: u64) -> Option<Object> {
+        self.objects.get(self.objects.partition_point(|object| object.last_seq < seq)).copied()
     }
 
     /// Leaves out the messages up to `seq`.

@@ -21,7 +21,7 @@
 //! few and those of small subjects. A message that goes without its details is *owed*: its bytes and its subject are
 //! taken off by a later entry, when [`Draft::supply`] has brought what a read finds. So replay never reads what has
 //! gone. The number of messages and the first and last number are always exact, the rest when nothing is owed. The log
-//! keeps a message as long as it [is needed](Stream::is_needed).
+//! keeps a message as long as it [is needed](Stream::is_needed), unless an archive does (`tier.rs`).
 //!
 //! Cost: a message that is one of many on few subjects costs nothing but its share of an index entry (`index.rs`: 24
 //! bytes per 64 KiB of log); a subject 65 to 80 bytes and its text (`subjects.rs`); a removed message between others 2
@@ -40,8 +40,10 @@ mod lookup;
 mod placing;
 mod replay;
 mod snapshot;
+mod tier;
 mod transfer;
 mod types;
+mod whole;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -61,11 +63,13 @@ pub(crate) use live::Live;
 pub(crate) use lookup::Extent;
 pub(crate) use replay::Sizes;
 pub(crate) use snapshot::Remainder;
+pub(crate) use tier::{Archived, Object, Tier, TierFolder};
 pub(crate) use transfer::{Ending, EndingIds, Gone, IdWindow, IdsToSend};
 pub use types::{
     Admitted, BatchRefused, Block, Checks, Entry, Inbound, Lookup, Marked, NEVER, Numbering, Observer, Purge, Purged,
     Recorder, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Stamp, State, SubjectSeq,
 };
+pub(crate) use whole::Whole;
 
 use self::index::expiry::Expiry;
 use self::index::head::{Head, Known};
@@ -288,8 +292,8 @@ impl Stream {
         self.deleted.next_absent(from.max(self.first))
     }
 
-    /// Whether the message must stay in the log: it lives, or is still to be accounted for. Cleaning copies what this
-    /// says of, and readers for [`Draft::supply`] take it.
+    /// Whether the message must stay readable: it lives, or is still to be accounted for. Readers for [`Draft::supply`]
+    /// take what this says of, and cleaning copies it unless it is archived.
     #[must_use]
     pub(crate) fn is_needed(&self, seq: u64) -> bool {
         self.is_live(seq) || self.owed.contains(seq)
@@ -324,7 +328,7 @@ impl Stream {
         if from > upto { 0 } else { upto - from + 1 - self.deleted.count(from..=upto) }
     }
 
-    /// Messages of a range that must stay in the log.
+    /// Messages of a range that [are needed](Stream::is_needed).
     pub(crate) fn needed_in(&self, range: RangeInclusive<u64>) -> u64 {
         self.live_in(range.clone()) + self.owed.count(range)
     }
@@ -340,7 +344,7 @@ impl Stream {
         if self.config.evicts_oldest() { self.grain.head } else { self.grain.head_small }
     }
 
-    /// The log keeps nothing of the stream from below this.
+    /// No message below this is needed.
     fn needed_from(&self) -> u64 {
         self.owed.min().map_or(self.first, |owed| owed.min(self.first))
     }

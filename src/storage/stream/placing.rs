@@ -24,6 +24,8 @@ pub(super) struct LogPlaces {
     pub(super) space: Space,
     /// Further pieces of messages that lie in several batches, by number.
     pub(super) pieces: BTreeMap<u64, Vec<Piece>>,
+    /// The messages that have left it.
+    pub(super) tier: Option<Box<Tier>>,
     /// The last message that the log has placed.
     pub(super) placed: u64,
     /// The bits in the masks of the messages behind `bits_from`, as far as they are not placed.
@@ -125,7 +127,7 @@ impl Stream {
     /// Notes what a new place costs. Returns whether any of it is needed.
     fn occupy(&mut self, run: &PlacedRun, observer: &mut impl Observer) -> bool {
         let segment = run.position.segment();
-        let needed = self.needed_in(run.first_seq..=run.last_seq);
+        let needed = self.logged_in(run.first_seq..=run.last_seq);
         if needed == 0 {
             observer.dead(segment, u64::from(run.content_bytes));
             return false;
@@ -143,7 +145,7 @@ impl Stream {
     /// A further piece of a message whose first piece is placed: at its first place, or moved there.
     fn place_piece(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
         let (segment, bytes) = (run.position.segment(), run.record_bytes());
-        if !self.is_needed(run.first_seq) {
+        if self.logged_in(run.first_seq..=run.first_seq) == 0 {
             return observer.dead(segment, u64::from(run.content_bytes));
         }
         self.places.space.add(run, 1);
@@ -160,7 +162,7 @@ impl Stream {
 
     fn place_moved(&mut self, run: &PlacedRun, observer: &mut impl Observer) {
         // What is needed leaves its old places, each with its share of bytes.
-        let needed = self.needed_in(run.first_seq..=run.last_seq);
+        let needed = self.logged_in(run.first_seq..=run.last_seq);
         for (old, count) in self.needed_by_stretch(run.first_seq, run.last_seq) {
             let bytes = (u64::from(run.record_bytes()) * count).checked_div(needed).unwrap_or(0);
             observer.dead(old, self.places.space.take(old, count, bytes));
@@ -183,10 +185,23 @@ impl Stream {
         }
     }
 
+    /// The messages up to a number are about to count as archived.
+    pub(super) fn leave_log(&mut self, upto: u64, observer: &mut impl Observer) {
+        for (segment, count) in self.needed_by_stretch(0, self.places.placed.min(upto)) {
+            observer.archived(segment);
+            observer.dead(segment, self.places.space.take_any(segment, count));
+        }
+        let later = self.places.pieces.split_off(&(upto + 1));
+        for piece in std::mem::replace(&mut self.places.pieces, later).into_values().flatten() {
+            observer.archived(piece.segment);
+            observer.dead(piece.segment, self.places.space.take(piece.segment, 1, piece.bytes.into()));
+        }
+    }
+
     /// The segment of each stretch with needed messages between two numbers, and how many those are.
     fn needed_by_stretch(&self, first: u64, last: u64) -> Vec<(SegmentNo, u64)> {
         let stretches = self.places.index.stretches(first).take_while(|at| at.entry.first_seq <= last);
-        let count = |at: &places::Stretch| self.needed_in(at.entry.first_seq.max(first)..=at.upto.min(last));
+        let count = |at: &places::Stretch| self.logged_in(at.entry.first_seq.max(first)..=at.upto.min(last));
         stretches.map(|at| (at.entry.position.segment(), count(&at))).filter(|(_, count)| *count > 0).collect()
     }
 
@@ -205,7 +220,7 @@ impl Stream {
         }
         let mut stretches = self.places.index.stretches(from).filter(|at| at.entry.position.segment() == segment);
         let whole = stretches.find_map(|at| {
-            self.next_needed(from.max(at.entry.first_seq)).filter(|seq| *seq <= at.upto.min(self.places.placed))
+            self.next_logged(from.max(at.entry.first_seq)).filter(|seq| *seq <= at.upto.min(self.places.placed))
         });
         let mut in_pieces = self.places.pieces.range(from..whole.unwrap_or(u64::MAX));
         let is_there = |pieces: &[Piece]| pieces.iter().any(|piece| piece.segment == segment);
@@ -231,13 +246,13 @@ impl Stream {
     pub(crate) fn needs_all(&self, seqs: RangeInclusive<u64>, count: u32, batch: Position) -> bool {
         self.is_valid_at(*seqs.start(), batch)
             && self.last_of_entry(*seqs.start()) >= *seqs.end()
-            && self.needed_in(seqs) == u64::from(count)
+            && self.logged_in(seqs) == u64::from(count)
     }
 
     /// Whether any message of a range is needed and has a place.
     fn has_placed(&self, range: RangeInclusive<u64>) -> bool {
         let upto = (*range.end()).min(self.places.placed);
-        *range.start() <= upto && self.needed_in(*range.start()..=upto) > 0
+        *range.start() <= upto && self.logged_in(*range.start()..=upto) > 0
     }
 
     /// The mask of the subjects that `filter` matches, if they are few.

@@ -171,7 +171,12 @@ impl Stream {
                 }
                 true
             }
-            Change::Remove { .. } | Change::Store(_) | Change::WriteOff { .. } | Change::Configure(_) => true,
+            Change::Remove { .. }
+            | Change::Store(_)
+            | Change::WriteOff { .. }
+            | Change::Configure(_)
+            | Change::Archive(_)
+            | Change::Taint { .. } => true,
         };
         if is_due {
             self.apply(change, observer);

@@ -6,7 +6,8 @@
 //!
 //! Layout: version, configuration (JSON, with its length), then varints and the parts in the order of
 //! [`Stream::frame_snapshot`]. It lies in runs that have their own checksums. The last parts are there only after damage:
-//! the numbers of damaged messages, and whether the bytes of lost ones still count. Without the latter they do.
+//! the numbers of damaged messages, and whether the bytes of lost ones still count. Without the latter they do. A stream that has had
+//! archived messages has those parts too, and then its [`Tier`].
 //!
 //! Ids and subjects may be millions, so they are encoded in steps (`dedup.rs`, `index/subjects/capture.rs`), and come in
 //! any order.
@@ -69,9 +70,14 @@ impl Stream {
         }
         put(out, self.subjects.len());
         self.encode_head(behind);
-        if !self.losses.damaged.is_empty() || self.losses.lost > 0 || self.losses.counts_lost_bytes {
+        if !self.losses.damaged.is_empty()
+            || self.losses.lost > 0
+            || self.losses.counts_lost_bytes
+            || self.places.tier.is_some()
+        {
             self.losses.damaged.encode(behind);
             put(behind, self.losses.counts_lost_bytes.into());
+            self.places.tier.iter().for_each(|tier| tier.encode(behind));
         }
         let id_bytes = ids.as_ref().map_or(0, |ids| ids.capture.bytes() + ids.behind.len());
         Remainder { bytes: id_bytes + self.subjects.encoded_bytes(), ids }
@@ -193,6 +199,9 @@ impl Stream {
         }
         stream.losses.counts_lost_bytes =
             if reader.end().is_err() { reader.number()? != 0 } else { stream.losses.lost > 0 };
+        if reader.end().is_err() {
+            stream.places.tier = Some(Box::new(Tier::decode(reader)?));
+        }
         reader.end()?;
         if stream.live_in(stream.first..=stream.last) != stream.messages {
             return Err(Flaw("number of messages"));
@@ -201,7 +210,7 @@ impl Stream {
         Ok((stream, ids))
     }
 
-    fn decode_subjects(&mut self, reader: &mut Reader<'_>) -> Result<(), Flaw> {
+    pub(super) fn decode_subjects(&mut self, reader: &mut Reader<'_>) -> Result<(), Flaw> {
         let (subjects, mut counted) = (reader.count()?, 0_u64);
         let mut restoring = Restoring::new(subjects);
         for _ in 0..subjects {

@@ -90,13 +90,14 @@ impl Stream {
             && message.reply.len() <= SUBJECT_BYTES_MAX
     }
 
-    /// The segments with the living messages of a range, some more than once.
+    /// The segments with the living messages of a range, some more than once; of archived ones, those where they were.
     pub(crate) fn segments_in(&self, seqs: RangeInclusive<u64>) -> impl Iterator<Item = SegmentNo> {
-        let (first, last) = (self.first.max(*seqs.start()), *seqs.end());
+        let (first, last) = (self.first.max(self.archived_upto() + 1).max(*seqs.start()), *seqs.end());
         let stretches = self.places.index.stretches(first).take_while(move |at| at.entry.first_seq <= last);
         let living = stretches.filter(move |at| self.live_in(at.entry.first_seq.max(first)..=at.upto.min(last)) > 0);
+        let former = self.tier().map(|tier| tier.segments_in(seqs.clone())).into_iter().flatten();
         let pieces = self.places.pieces.range(seqs).flat_map(|(_, pieces)| pieces);
-        living.map(|at| at.entry.position.segment()).chain(pieces.map(|piece| piece.segment))
+        living.map(|at| at.entry.position.segment()).chain(pieces.map(|piece| piece.segment)).chain(former)
     }
 
     /// Appends which numbers have no message.

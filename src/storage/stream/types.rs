@@ -248,6 +248,9 @@ pub trait Observer {
         self.removed(seq..=seq);
     }
 
+    /// Messages that lay in a segment are in the archive now.
+    fn archived(&mut self, _segment: SegmentNo) {}
+
     /// Streams in memory: the store may drop these messages.
     fn gone(&mut self, _seqs: RangeInclusive<u64>) {}
 }

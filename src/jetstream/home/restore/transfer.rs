@@ -153,6 +153,11 @@ impl Restores {
 
     /// Stores what has come, as far as there is room.
     pub(super) fn store(&mut self, context: &mut Context<'_>, of: StreamId, apply: &mut Apply<'_>) -> Progress {
+        if context.store.is_archive_behind(context.now, of) {
+            // The stream may be larger than the disk.
+            self.under_way(of).heard_at = context.now.tick();
+            return Progress::Full(context.now.tick() + FULL_RETRY_NS);
+        }
         let taken = self.under_way(of).take_entries(context, apply);
         let held: usize = self.0.values().flat_map(|restore| &restore.data).map(Unpacker::held_bytes).sum();
         let (restore, now) = (self.under_way(of), context.now.tick());

@@ -72,7 +72,7 @@ impl Cleaning<'_> {
         let of = run.entry.stream.filter(|_| run.entry.kind == Kind::Messages)?;
         let is_plain = run.entry.codec == codec::PLAIN;
         let slot = self.reader.streams.slot(of).filter(|slot| !is_sample || slot.compresses && is_plain)?;
-        slot.stream.next_needed(run.entry.first_seq).is_some_and(|seq| seq <= run.entry.last_seq).then_some(of)
+        slot.stream.next_logged(run.entry.first_seq).is_some_and(|seq| seq <= run.entry.last_seq).then_some(of)
     }
 
     /// Appends what is needed of the window, for one step. Returns the bytes that it has been through.
@@ -164,8 +164,8 @@ impl Cleaning<'_> {
             let content = codec::decompress(&run.entry, &run.stored).unwrap_or_default();
             bytes += RUN_MEMORY_BYTES + content.len();
             needed +=
-                content.len() as u64 * stream.needed_in(run.from..=run.entry.last_seq) / u64::from(run.entry.count);
-            next = stream.next_needed(run.entry.last_seq + 1);
+                content.len() as u64 * stream.logged_in(run.from..=run.entry.last_seq) / u64::from(run.entry.count);
+            next = stream.next_logged(run.entry.last_seq + 1);
             sources.push((run, content));
         }
         let (messages, origins, stop) = next_run(stream, &sources);

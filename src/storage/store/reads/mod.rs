@@ -1,5 +1,6 @@
 //! Finding messages: in memory, or by a read that wakes whoever wants it.
 
+pub(super) mod archive;
 pub(super) mod cache;
 pub(super) mod indexed;
 pub(super) mod search;
@@ -53,6 +54,7 @@ pub(crate) struct Reads {
     pub(super) leases: views::Leases,
     lent: super::memory::LentBytes,
     pub(super) get_reads: views::GetReads,
+    pub(super) archive: archive::ArchiveReads,
 }
 
 /// Finds committed messages, and notes the damage that it meets. It appends nothing.
@@ -128,8 +130,8 @@ impl Pattern {
 pub(super) enum Fetched {
     /// The run that holds the message.
     Run(Arc<DecodedRun>),
-    /// This is being read, or the message there is being [repaired](super::replica::repair).
-    Wait(Position),
+    /// It is being read or [repaired](super::replica::repair), or its read has failed and is going to be tried again.
+    Wait(Option<ReadError>),
     /// It is damaged, and so is everything up to this number if that is known.
     Lost(Option<u64>),
 }
@@ -142,9 +144,9 @@ impl Wanted {
 
 impl Reads {
     pub(super) fn new(indexes: Indexes) -> Self {
-        let (in_flight, waiters, searches, salvages, failed_reads, missed, leases, lent, get_reads) =
+        let (in_flight, waiters, searches, salvages, failed_reads, missed, leases, lent, get_reads, archive) =
             Default::default();
-        Self { in_flight, waiters, searches, salvages, failed_reads, missed, indexes, leases, lent, get_reads }
+        Self { in_flight, waiters, searches, salvages, failed_reads, missed, indexes, leases, lent, get_reads, archive }
     }
 
     /// The read that is going to bring the byte at `position`.
@@ -153,14 +155,14 @@ impl Reads {
     }
 
     /// How the read at this place has failed, if it is not yet time to try again.
-    pub(super) fn failed_read(&self, position: Position) -> Option<ReadError> {
+    fn failed_read(&self, position: Position) -> Option<ReadError> {
         let failed = self.failed_reads.iter().find(|failed| (failed.position..failed.end).contains(&position))?;
         Some(ReadError::Device(failed.fault))
     }
 
-    /// When the oldest failed read may be tried again.
+    /// When a failed read may be tried again.
     pub(super) fn next_retry(&self) -> Option<Tick> {
-        self.failed_reads.front().map(|failed| failed.retry_at)
+        self.failed_reads.front().map(|failed| failed.retry_at).into_iter().chain(self.archive.deadline()).min()
     }
 }
 
@@ -217,12 +219,15 @@ impl Reader<'_> {
         waiter: Wake,
     ) -> Fetched {
         let Some(position) = position else {
+            if let Some(&object) = self.streams.stream(of).and_then(|stream| stream.tier()?.object_of(seq)) {
+                return self.fetch_archived(pattern, of, seq, &object, waiter);
+            }
             let memory = self.streams.slot(of).and_then(|slot| slot.memory.first_from(seq));
             return memory.map_or(Fetched::Lost(None), |run| Fetched::Run(Arc::clone(run)));
         };
         match self.fetch_here(pattern, of, seq, position, near, waiter) {
             Fetched::Lost(_) if self.streams.is_repairable(of, seq) && self.repairs.wait_for(of, seq, waiter) => {
-                Fetched::Wait(position)
+                Fetched::Wait(self.reads.failed_read(position))
             }
             fetched => fetched,
         }
@@ -251,7 +256,7 @@ impl Reader<'_> {
                     self.cache.hits += 1;
                     return Fetched::Run(run);
                 }
-                Indexed::Wait => return Fetched::Wait(position),
+                Indexed::Wait => return Fetched::Wait(self.reads.failed_read(position)),
                 Indexed::Unknown => self.reads.indexes.miss_index(self.log, position.segment()),
             }
         }
@@ -287,7 +292,7 @@ impl Reader<'_> {
                 }
                 self.reads.searches.push_back(search);
                 self.read(position, bytes, waiter);
-                Fetched::Wait(position)
+                Fetched::Wait(self.reads.failed_read(position))
             }
             Err(Miss::Damaged { position, upto, flaw }) => {
                 // Messages of other index entries lie elsewhere.
@@ -509,7 +514,8 @@ impl Reader<'_> {
 
     /// Wakes those who wait for a failed read that may be tried again.
     pub(super) fn retry_failed_reads(&mut self, now: &Clock) {
-        while self.reads.next_retry().is_some_and(|at| at <= now.tick())
+        self.review_archive_reads(now.tick());
+        while self.reads.failed_reads.front().is_some_and(|failed| failed.retry_at <= now.tick())
             && let Some(failed) = self.reads.failed_reads.pop_front()
         {
             self.wake_waiters(failed.position);

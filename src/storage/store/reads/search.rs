@@ -189,9 +189,7 @@ impl Reader<'_> {
             *cursor = seq;
             let run = match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
                 Fetched::Run(run) => run,
-                Fetched::Wait(position) => {
-                    return Some(self.reads.failed_read(position).map_or(Search::Later, Search::Failed));
-                }
+                Fetched::Wait(failure) => return Some(failure.map_or(Search::Later, Search::Failed)),
                 Fetched::Lost(_) => return Some(Search::Failed(ReadError::Damaged(seq))),
             };
             let stream = self.streams.stream(of)?;

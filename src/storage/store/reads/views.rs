@@ -4,6 +4,7 @@
 //! that are removed while a reader needs several turns for them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -182,7 +183,7 @@ impl Store {
     }
 
     /// As [`Store::state_after`], and with exact subjects if that is asked for, unless publishes outrun the reads for what
-    /// they push out: that need never end. Then the bytes and subjects of removed messages still count, and the first time
+    /// they push out, or those are in an archive that takes its time: that need never end. Then the bytes and subjects of removed messages still count, and the first time
     /// may be early.
     pub(crate) fn reported_state(
         &mut self,
@@ -197,8 +198,9 @@ impl Store {
             return Ok(state);
         }
         let is_late = now.tick() >= *query.deadline.get_or_insert(now.tick() + EXACT_STATE_TIMEOUT_NS);
-        let (gives_up, pending) =
-            (is_late && slot.draft.is_outrun() && !slot.doubtful.delays_state(), slot.draft.pending());
+        let is_outrun = slot.draft.is_outrun() && !slot.doubtful.delays_state();
+        let gives_up = is_late && (is_outrun || slot.stream.archived_upto() > 0) || self.reads.archive.holds_up(of);
+        let pending = slot.draft.pending();
         if !gives_up || !self.has_passed(of, &mut query.barrier, pending) {
             return Ok(None);
         }
@@ -258,7 +260,7 @@ impl Reader<'_> {
         if let (Fetched::Run(_), Some(slot)) = (&fetched, self.streams.slot_mut(of)) {
             slot.got = seq;
         }
-        Ok(self.reads.hand_over(&fetched, seq, take))
+        Ok(hand_over(&fetched, seq, take))
     }
 
     /// Holds these messages of a stream, which are ascending, as far as they are there. The reader stops once it has had
@@ -272,9 +274,26 @@ impl Reader<'_> {
     /// Holds the messages of a stream that come after `seq`.
     pub(crate) fn hold_after(&mut self, of: StreamId, seq: u64) -> Option<Hold> {
         let stream = self.streams.stream(of)?;
-        let mut extent = stream.extent();
-        extent.skip_upto(seq);
-        self.hold_extent(of, extent, stream.occupied().map(|(segment, _)| segment).collect(), u64::MAX)
+        self.hold_extent(
+            of,
+            stream.extent(seq + 1..=u64::MAX),
+            stream.occupied().map(|(segment, _)| segment).collect(),
+            u64::MAX,
+        )
+    }
+
+    /// Holds those of a short range, and no other segments.
+    pub(in crate::storage::store) fn hold_within(&mut self, of: StreamId, seqs: RangeInclusive<u64>) -> Option<Hold> {
+        let stream = self.streams.stream(of)?;
+        let logged = (*seqs.start()).max(stream.archived_upto() + 1)..=*seqs.end();
+        let segments = if logged.is_empty() { BTreeSet::new() } else { stream.segments_in(logged).collect() };
+        self.hold_extent(of, stream.extent(seqs), segments, u64::MAX)
+    }
+
+    /// Holds those in the log that have gone, and are still to be accounted for.
+    pub(in crate::storage::store) fn hold_owed(&mut self, of: StreamId) -> Option<Hold> {
+        let stream = self.streams.stream(of)?;
+        self.hold_extent(of, stream.extent_of_owed(), stream.occupied().map(|(segment, _)| segment).collect(), 0)
     }
 
     fn hold_extent(
@@ -302,13 +321,16 @@ impl Reader<'_> {
         let fetched = match near.or_else(|| hold.memory.pop_front().map(|loan| Arc::clone(&loan.run))) {
             Some(run) => Fetched::Run(run),
             None if hold.lease.is_revoked.load(Ordering::Relaxed) => return Ok(Got::Unreadable(ReadError::Evicted)),
-            None => {
-                // It may have been repaired since it was held.
-                let position = self.streams.stream(hold.of).and_then(|stream| stream.place_of(seq)).or(position);
-                self.fetch(hold.of, seq, position, hold.near.as_ref(), Wake::Stream(hold.of))
-            }
+            None => match hold.extent.object_of(seq) {
+                Some(object) => self.fetch_archived(Pattern::InOrder, hold.of, seq, &object, Wake::Stream(hold.of)),
+                None => {
+                    // It may have been repaired since it was held.
+                    let position = self.streams.stream(hold.of).and_then(|stream| stream.place_of(seq)).or(position);
+                    self.fetch(hold.of, seq, position, hold.near.as_ref(), Wake::Stream(hold.of))
+                }
+            },
         };
-        let got = self.reads.hand_over(&fetched, seq, take);
+        let got = hand_over(&fetched, seq, take);
         if let (Got::Message, Fetched::Run(run)) = (got, fetched) {
             hold.extent.advance();
             hold.near = Some(run);
@@ -322,15 +344,15 @@ impl Reads {
     pub(crate) fn held_bytes(&self) -> usize {
         self.lent.get()
     }
+}
 
-    fn hand_over(&self, fetched: &Fetched, seq: u64, take: impl FnOnce(&Message<'_>)) -> Got {
-        match fetched {
-            Fetched::Run(run) => run.find(seq).map_or(Got::Unreadable(ReadError::Damaged(seq)), |(message, _)| {
-                take(&message);
-                Got::Message
-            }),
-            Fetched::Wait(position) => self.failed_read(*position).map_or(Got::Later, Got::Unreadable),
-            Fetched::Lost(_) => Got::Unreadable(ReadError::Damaged(seq)),
-        }
+fn hand_over(fetched: &Fetched, seq: u64, take: impl FnOnce(&Message<'_>)) -> Got {
+    match fetched {
+        Fetched::Run(run) => run.find(seq).map_or(Got::Unreadable(ReadError::Damaged(seq)), |(message, _)| {
+            take(&message);
+            Got::Message
+        }),
+        Fetched::Wait(failure) => failure.map_or(Got::Later, Got::Unreadable),
+        Fetched::Lost(_) => Got::Unreadable(ReadError::Damaged(seq)),
     }
 }

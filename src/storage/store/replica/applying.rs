@@ -150,6 +150,7 @@ impl Store {
         }
         let applied = self.streams.replica_mut(of).applied;
         if applied != before && self.streams.existing(of).is_follower() {
+            self.replicas.allow_tier_of(now, &self.streams.existing(of).stream);
             self.streams.note_resized(of);
             self.streams.forget_ids_of_follower(now, of);
         }
@@ -261,7 +262,7 @@ impl Replicator<'_> {
 impl Cleaner {
     /// Has a message overwritten that is about to be removed, with the copy that cleaning may be making of it.
     fn overwrite(&mut self, log: &mut Log, streams: &Streams, now: &Clock, of: StreamId, seq: u64) {
-        let segments = streams.existing(of).stream.segments_of(seq).collect::<Vec<_>>();
+        let segments = Vec::from_iter(streams.existing(of).stream.segments_to_erase(seq));
         if !segments.is_empty() {
             log.erase(now, &segments);
             self.erase_copies(of, seq..=seq);

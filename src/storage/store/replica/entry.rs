@@ -66,7 +66,10 @@ impl Summary {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader::new(bytes);
+        Self::read(&mut Reader::new(bytes))
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
         Some(Self { first: reader.number().ok()?, last: reader.number().ok()?, messages: reader.number().ok()? })
     }
 }

@@ -165,6 +165,8 @@ pub(crate) struct Replicas {
     lacking_bytes: usize,
     /// See [`Replicas::allow_replicated_waits`].
     pub(super) may_record_waits: bool,
+    /// All servers of the cluster can read entries that name objects of an archive.
+    pub(super) knows_tiers: bool,
     /// What former leaders have left to be freed.
     retired: Vec<OpenConsumers>,
     /// Counts elections.
@@ -246,6 +248,11 @@ impl Replica {
     #[must_use]
     pub fn is_incomplete(&self) -> bool {
         self.awaits_transfer.is_some()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn owes_more(&self) -> bool {
+        self.committed.owes_more
     }
 
     /// Whether opening the store has found a sign that entries or states are lost which had been flushed. The entries of
@@ -389,7 +396,16 @@ impl Replicas {
         self.pinned.contains_key(&segment) && !broken(Rule::UnappliedCleaned)
     }
 
-    fn need_format(&mut self, now: &Clock, format: Format) {
+    pub(crate) fn allow_tiers(&mut self) {
+        self.knows_tiers = true;
+    }
+
+    /// Raises the format before the state of a stream with archived messages is written.
+    fn allow_tier_of(&mut self, now: &Clock, stream: &Stream) {
+        stream.tier().into_iter().for_each(|_| self.need_format(now, Format::Tiered));
+    }
+
+    pub(super) fn need_format(&mut self, now: &Clock, format: Format) {
         if format > self.needed_format {
             (self.needed_format, self.format_needed_at) = (format, Some(now.tick()));
             if !matches!(self.format, FormatState::Raising(_)) {

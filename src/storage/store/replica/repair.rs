@@ -259,7 +259,7 @@ impl Repairer<'_> {
                 (of, from) = (*self.repairs.streams.range(of..).find(|(other, _)| **other > of)?.0, 0);
                 continue;
             };
-            match self.streams.stream(of).map(|stream| stream.next_needed(first)) {
+            match self.streams.stream(of).map(|stream| stream.next_logged(first)) {
                 None => drop(self.repairs.streams.remove(&of)),
                 Some(_) if behind_copies > first => from = behind_copies,
                 Some(Some(needed)) if needed == first => return Some((of, first..=last)),
@@ -288,7 +288,7 @@ impl Repairer<'_> {
         };
         let seqs = run.first_seq..=run.last_seq;
         let wanted = damage.wanted.ranges_in(seqs.clone());
-        let count = wanted.map(|seqs| slot.stream.needed_in(seqs)).sum::<u64>();
+        let count = wanted.map(|seqs| slot.stream.logged_in(seqs)).sum::<u64>();
         damage.repaired += count;
         self.repairs.repaired += count;
         self.cease_to_want(run.stream, seqs);
@@ -299,7 +299,8 @@ impl Repairer<'_> {
     pub(crate) fn take_supplied(&mut self, now: &Clock, of: StreamId, data: &[u8]) -> bool {
         let Some((damage, stream)) = self.repairs.streams.get(&of).zip(self.streams.stream(of)) else { return false };
         let Some(body) = Body::parse(data).filter(Body::is_sound) else { return false };
-        let is_wanted = |seq| damage.wanted.contains(seq) && !damage.arriving.contains(seq) && stream.is_needed(seq);
+        let is_wanted =
+            |seq| damage.wanted.contains(seq) && !damage.arriving.contains(seq) && stream.logged_in(seq..=seq) > 0;
         let messages = Vec::from_iter(body.messages().map(|record| record.message).filter(|it| is_wanted(it.seq)));
         if messages.is_empty()
             || !self.log.has_space_for(SpaceClass::Moves(u32::try_from(data.len()).unwrap_or(u32::MAX)))

@@ -9,7 +9,9 @@
 //! | 2 messages | as the data of an entry |
 //! | 4 window | the number after which ids are sent, the duplicate window, and when those ids came |
 //! | 5 ids | each with the number of its message |
-//! | 3 end | configuration, the stream's last number and remembered ids, consumers and values, and its summary |
+//! | 3 end | configuration, the stream's last number and remembered ids, consumers and values, and its summary; if it has had archived messages, its [`Whole`] |
+//!
+//! Archived messages are not sent.
 //!
 //! The follower removes and stores as a stream without a group does. In between it is in no state of its group, which it
 //! records first. One last record switches it over. A transfer that breaks off leaves less to do for the next one.
@@ -30,9 +32,10 @@ use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::{Kind, Message, Pending, SpaceClass, StreamId, Urgency};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::streams::Streams;
-use crate::storage::store::{Got, Hold, Store, StreamSlot, decode_meta, encode_meta, reads};
+use crate::storage::store::{Got, Hold, NotFound, Store, StreamSlot, decode_meta, encode_meta, reads};
 use crate::storage::stream::{
     Draft, Ending, EndingIds, Gone, IdWindow, IdsToSend, Inbound, Numbering, Observer, RefusalReason, Stamp, Stream,
+    Whole,
 };
 
 const BEGINNING: u8 = 1;
@@ -47,6 +50,8 @@ const ITEM_BYTES_MAX: usize = 1 << 30;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Bytes of memory that are searched for ids in one turn.
 const SEARCH_BYTES: usize = 8 << 20;
+/// Accounts that are read for in one turn.
+const TURN_ACCOUNTS: usize = 4096;
 /// The bit of a start that asks for all ids. No sequence number has it.
 const ALL_IDS: u64 = 1 << 63;
 
@@ -60,6 +65,8 @@ pub struct Outgoing {
     ready: BytesMut,
     /// What is not in `ready` yet, in its order.
     hold: Option<Hold>,
+    /// The messages whose accounts the end is still to get.
+    owed: Option<Hold>,
     window: Option<Vec<u8>>,
     ids_to_send: Option<IdsToSend>,
     end: Option<Vec<u8>>,
@@ -154,11 +161,14 @@ impl Outgoing {
             }
             self.hold.take_if(|_| is_over);
         }
-        if self.hold.is_none() && self.ready.len() < CHUNK_BYTES {
+        if self.hold.is_none() && self.add_accounts(reader).is_err() {
+            return Chunk::Failed;
+        }
+        if self.hold.is_none() && self.owed.is_none() && self.ready.len() < CHUNK_BYTES {
             self.push_ids_and_end(reader.streams);
         }
         if self.ready.is_empty() {
-            reader.agenda.needs_turn |= self.end.is_some();
+            reader.agenda.needs_turn |= self.end.is_some() && self.owed.is_none();
             return if self.end.is_some() { Chunk::Later } else { Chunk::End };
         }
         let (mut chunk, bytes) = (Vec::new(), self.ready.len().min(CHUNK_BYTES));
@@ -167,6 +177,25 @@ impl Outgoing {
         self.ready.advance(bytes);
         self.sent += bytes as u64;
         Chunk::Bytes(chunk.into())
+    }
+
+    /// Reads a turn's share of the messages that are owed.
+    fn add_accounts(&mut self, reader: &mut reads::Reader<'_>) -> Result<(), NotFound> {
+        let Some((hold, end)) = self.owed.as_mut().zip(self.end.as_mut()) else { return Ok(()) };
+        let accounting = reader.streams.existing(self.of).stream.config().accounting;
+        for _ in 0..TURN_ACCOUNTS {
+            match reader.next_held(hold, |message| Whole::encode_account(accounting, message, end))? {
+                Got::Message => {}
+                Got::Later => return Ok(()),
+                Got::Unreadable(_) => return Err(NotFound),
+                Got::Nothing => {
+                    self.owed = None;
+                    return Ok(());
+                }
+            }
+        }
+        reader.agenda.needs_turn = true;
+        Ok(())
     }
 
     /// Goes on behind the messages, until an item of ids is full or a turn's share of them is searched.
@@ -239,12 +268,16 @@ impl StreamSlot {
         // Numbers without a message at the end come with the ending.
         let own = Summary::of(&self.stream);
         let differs = |other: Summary| own.messages != other.messages || own.messages > 0 && own.first != other.first;
-        if Summary::decode(reader.rest()).is_some_and(differs) {
+        let summary = Summary::read(reader);
+        let whole = (!reader.rest().is_empty()).then(|| Whole::decode(reader, &self.stream)).transpose();
+        let whole = whole.map_err(|_| Misfit::Senseless)?;
+        if whole.as_ref().map_or(summary.is_some_and(differs), |whole| !whole.fits(&self.stream)) {
             return Err(Misfit::Diverged);
         }
         let replica = self.replica.as_mut().ok_or(Misfit::Senseless)?;
         configure(&mut self.stream, config, observer);
         self.stream.adopt(ending, observer);
+        whole.into_iter().for_each(|whole| whole.replace(&mut self.stream, replica.unapplied_runs(), observer));
         self.meta.clone_from(&committed.meta);
         replica.committed.replace(committed);
         (replica.applied, replica.commit, replica.awaits_transfer) = (at, at.index, None);
@@ -258,10 +291,14 @@ impl Store {
     /// `may_split_ids` says that all servers know the items for ids, and the records that are made of them.
     pub fn begin_transfer(&mut self, of: StreamId, start: u64, may_split_ids: bool) -> Outgoing {
         let (start, ids_after) = (start & !ALL_IDS, if start & ALL_IDS == 0 { start } else { 0 });
-        let hold = self.reader().hold_after(of, start).expect("a group has its replica");
+        let stream = &self.streams.existing(of).stream;
+        let (after, is_tiered) = (start.max(stream.archived_upto()), stream.tier().is_some());
+        let hold = self.reader().hold_after(of, after).expect("a group has its replica");
+        let owed = is_tiered.then(|| self.reader().hold_owed(of)).flatten();
         let slot = self.streams.slot_mut(of).expect("a group has its replica");
         let (window, ids_to_send) = may_split_ids.then(|| slot.stream.offer_ids(ids_after)).flatten().unzip();
-        let end = slot.end_of_transfer(if may_split_ids { EndingIds::None } else { EndingIds::All });
+        let mut end = slot.end_of_transfer(if may_split_ids { EndingIds::None } else { EndingIds::All });
+        Whole::encode(&slot.stream, &mut end);
         let (stream, replica) = (&slot.stream, slot.replica.as_ref().expect("a group has its replica"));
         let mut beginning = Vec::new();
         replica.applied.encode(&mut beginning);
@@ -275,6 +312,7 @@ impl Store {
             sent: 0,
             ready: BytesMut::new(),
             hold: Some(hold),
+            owed,
             window,
             ids_to_send,
             end: Some(end),
@@ -431,7 +469,7 @@ impl Store {
             let former = *former_bytes.get_or_insert_with(|| slot.end_of_transfer(ids).len());
             require(self.log.has_space_for(SpaceClass::State { bytes: item.len(), former }), Unfinished::Later)?;
         }
-        let unapplied_bytes = slot.unapplied_bytes();
+        let (unapplied_bytes, occupied) = (slot.unapplied_bytes(), Vec::from_iter(slot.stream.occupied()));
         let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
         if matches!(dropped, Err(Misfit::Diverged)) {
             self.replicator().report_divergence(of, at.index);
@@ -445,7 +483,15 @@ impl Store {
         }
         self.replicas.unapplied_bytes -= unapplied_bytes;
         self.log.expect_growth(item.len().saturating_sub(former_bytes.unwrap_or(0)));
-        Ok(self.log.control(now, Some(of), Kind::RaftMark, &records::transferred(at, item), Urgency::Now))
+        let stream = &self.streams.existing(of).stream;
+        self.replicas.allow_tier_of(now, stream);
+        let pending = self.log.control(now, Some(of), Kind::RaftMark, &records::transferred(at, item), Urgency::Now);
+        // Some of its messages may be archived by now. The log uses their files again only when that record is flushed.
+        for (segment, bytes) in occupied.into_iter().filter(|(segment, bytes)| stream.bytes_in(*segment) < *bytes) {
+            self.log.erase_originals(segment);
+            self.log.dead(segment, bytes - stream.bytes_in(segment));
+        }
+        Ok(pending)
     }
 }
 

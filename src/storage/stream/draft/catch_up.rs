@@ -115,6 +115,10 @@ impl Draft {
                 self.catch_up.outrun = 0;
             }
         }
+        // No publisher waits for the archive, and what is left to do there takes no space here.
+        if stream.needed_from() <= stream.archived_upto() {
+            self.catch_up.lag = 0;
+        }
         self.catch_up.review_throttle(now);
     }
 }

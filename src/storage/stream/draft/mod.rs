@@ -168,7 +168,11 @@ impl Draft {
                 Change::Skip { seq, .. } => doomed.remove_range(stream.last + 1..=seq),
                 Change::Remove { first, last, .. } => doomed.remove_range(first..=last),
                 Change::Account { seq, .. } => drop(doomed.remove(seq)),
-                Change::Store(_) | Change::WriteOff { .. } | Change::Configure(_) => {}
+                Change::Store(_)
+                | Change::WriteOff { .. }
+                | Change::Configure(_)
+                | Change::Archive(_)
+                | Change::Taint { .. } => {}
             }
             stream.apply(change, observer);
         });
@@ -294,6 +298,29 @@ impl<'a> Decider<'a> {
         self.close(after);
         (self.draft.aging.aged_upto, self.draft.catch_up.has_work_left) = (0, true);
         self.find_crowded();
+    }
+
+    /// Decides on an object, whose record has about so many bytes.
+    ///
+    /// # Errors
+    /// The log has no room for that.
+    pub(crate) fn archive(
+        &mut self,
+        archived: Arc<Archived>,
+        bytes: usize,
+        recorder: &mut impl Recorder,
+    ) -> Result<(), Full> {
+        recorder.has_room_for_removals(bytes).then_some(()).ok_or(Full)?;
+        self.draft.queue.push(&Change::Archive(archived));
+        self.record_request(recorder);
+        Ok(())
+    }
+
+    /// Comes right before the removal of a message that is erased, in whose entry it is recorded.
+    pub(crate) fn taint(&mut self, seq: u64) {
+        if self.is_live(seq) {
+            self.draft.queue.push(&Change::Taint { seq });
+        }
     }
 
     /// Whether the message will live.

@@ -53,7 +53,12 @@ impl Overlay {
                     self.touch(subjects, stored.subject, number).push(kept, lists);
                 }
                 Change::Account { seq, subject, .. } => self.touch(subjects, subject, number).remove(seq),
-                Change::Skip { .. } | Change::Remove { .. } | Change::WriteOff { .. } | Change::Configure(_) => {}
+                Change::Skip { .. }
+                | Change::Remove { .. }
+                | Change::WriteOff { .. }
+                | Change::Configure(_)
+                | Change::Archive(_)
+                | Change::Taint { .. } => {}
             }
         }
         self.followed = queue.end();

@@ -52,11 +52,15 @@ impl<'a> Decider<'a> {
         }
     }
 
-    /// Removes the messages that a later state of the stream lacks.
+    /// Removes the messages that a later state of the stream lacks. Archived ones are left to the [`Whole`] of that state, so that
+    /// nothing waits for the archive.
     pub(crate) fn remove_gone(&mut self, gone: &Gone, recorder: &mut impl Recorder) {
-        let last = self.draft.last;
+        let (archived, last) = (self.stream.archived_upto(), self.draft.last);
+        if archived > 0 {
+            self.lose(1..=archived, false, recorder);
+        }
         for range in gone.ranges().take_while(|range| *range.start() <= last) {
-            let range = self.draft.first.max(*range.start())..=last.min(*range.end());
+            let range = self.draft.first.max(archived + 1).max(*range.start())..=last.min(*range.end());
             if self.live_in(range.clone()) > 0 {
                 self.evict_range(range, Cause::Other);
             }

@@ -87,6 +87,12 @@ impl Space {
         bytes
     }
 
+    /// The same for messages whose sizes are not known.
+    pub(crate) fn take_any(&mut self, segment: SegmentNo, messages: u64) -> u64 {
+        let Ok(share) = self.find(segment).map(|place| &self.shares[place]) else { return 0 };
+        self.take(segment, messages, share.record_bytes().saturating_mul(messages) / share.messages.max(1))
+    }
+
     pub(crate) fn bytes_in(&self, segment: SegmentNo) -> u64 {
         self.find(segment).map_or(0, |place| self.shares[place].bytes)
     }

@@ -194,6 +194,11 @@ impl Cache {
         self.entries.insert(key, Content::Chunk(Chunk { bytes, leads_on, indexes: HashMap::new() }), size, queue);
     }
 
+    /// Takes over a run that was read from the archive.
+    pub(in crate::storage::store) fn insert_archived(&mut self, stream: StreamId, run: DecodedRun, queue: Queue) {
+        self.entries.insert_run(stream, run, queue);
+    }
+
     /// Whether the byte at `position` is in memory.
     pub(in crate::storage::store) fn holds(&mut self, position: Position) -> bool {
         [entries::Kind::Batch, entries::Kind::Extent]

@@ -157,12 +157,26 @@ impl Subjects {
 
     /// Removes all subjects.
     pub(crate) fn clear(&mut self) {
-        let before = std::mem::replace(self, Self::new());
+        self.replace(Self::new());
+    }
+
+    pub(crate) fn replace(&mut self, others: Self) {
+        let before = std::mem::replace(self, others);
         self.journals.swap(&before.journals);
         self.capture = match before.capture.as_deref() {
             Some(Capture::Running(_)) => Some(Box::new(Capture::Cleared(before))),
             _ => before.capture,
         };
+    }
+
+    /// Appends their number and all of them at once, whether or not a capture is under way.
+    pub(crate) fn encode_all(&self, out: &mut Vec<u8>) {
+        put(out, self.len);
+        let each = |id| {
+            self.encode(id, None, out);
+            true
+        };
+        self.order.visit_after(None, |id| self.text(id), each);
     }
 
     fn encode(&self, id: SubjectId, forgotten: Option<&Older>, out: &mut Vec<u8>) {

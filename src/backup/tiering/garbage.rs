@@ -1,0 +1,65 @@
+//! Deletes the objects that a stream needs no longer, a retention after it has found them.
+//!
+//! The wait is for readers, and for volumes that are restored. It also protects a copy of the store that runs beside the original: what
+//! is to be deleted is announced by a *mark*, and each leader looks at the marks of its folder several times within a retention. It
+//! deletes those that threaten one of its objects.
+
+use std::collections::HashSet;
+
+use super::Objects;
+use super::objects::Vault;
+use crate::backup::archive::{ATTEMPT_TIMEOUT, Archive};
+use crate::backup::names::{PointKind, PointName};
+use crate::backup::{Error, Result, now, object};
+use crate::storage::log::format::varint::{Reader, put};
+
+/// How often within a retention.
+pub(super) const ROUNDS: u32 = 4;
+
+/// Returns whether somebody else was about to delete what is needed.
+pub(super) async fn collect(archive: &Archive, objects: &Objects, retention_ns: i64) -> Result<bool> {
+    let (vault, mut has_objected, mut marked) = (Vault::of(&objects.folder)?, false, HashSet::new());
+    // An object of a later revision may be on its way.
+    let is_garbage = |name: &(u64, u64)| name.0 <= objects.revision && !objects.names.contains(name);
+    let marks = archive.points(&vault.folder).await?;
+    for mark in &marks {
+        match names_in(archive, &vault, *mark).await?.filter(|names| names.iter().all(is_garbage)) {
+            Some(names) if mark.time > now() - retention_ns => {
+                marked.extend(names);
+                continue;
+            }
+            Some(names) => {
+                archive.delete(&Vec::from_iter(names.into_iter().map(|name| vault.path(name)))).await?;
+            }
+            None => has_objected = true,
+        }
+        archive.delete(&[vault.folder.point(*mark)]).await?;
+    }
+    let mut content = Vec::new();
+    for name in archive.data_names(&vault.folder).await?.into_iter().map(|(revision, random)| (revision as u64, random))
+    {
+        if is_garbage(&name) && !marked.contains(&name) {
+            [name.0, name.1].into_iter().for_each(|number| put(&mut content, number));
+        }
+    }
+    if !content.is_empty() {
+        let path = vault.folder.point(PointName { time: now(), parent: 0, kind: PointKind::Complete });
+        archive.put_sealed(&path, object::seal(&path, &content, Some(&vault.key))?).await?;
+    }
+    archive.delete_unfinished(&vault.folder, ATTEMPT_TIMEOUT).await;
+    Ok(has_objected)
+}
+
+/// `None` for a mark that may be meant for any object.
+async fn names_in(archive: &Archive, vault: &Vault, mark: PointName) -> Result<Option<Vec<(u64, u64)>>> {
+    let path = vault.folder.point(mark);
+    let content = match archive.get_sealed(&path).await {
+        Ok(sealed) => object::open(&path, &sealed, std::slice::from_ref(&vault.key)),
+        Err(Error::Missing(_)) => return Ok(Some(Vec::new())),
+        Err(error) => return Err(error),
+    };
+    Ok(content.ok().filter(|_| mark.kind == PointKind::Complete).map(|content| {
+        let mut reader = Reader::new(&content);
+        std::iter::from_fn(|| reader.number().ok().zip(reader.number().ok())).collect()
+    }))
+}

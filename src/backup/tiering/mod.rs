@@ -1,0 +1,77 @@
+//! Tiering: the oldest messages of streams are moved to an archive, and read from there. The stores decide what moves, and keep the
+//! [list of objects](crate::storage::stream::Tier). A thread of its own makes all requests.
+//!
+//! ```text
+//! tiers-jetstream-ID/  tiers-streaming-ID/   a source, as in a backup. Both may share an archive, and share no object
+//!   NAME-ID/                                 one stream. It keeps its first folder, whatever becomes of its source
+//!     data/REVISION-RANDOM                   messages: see `objects`
+//!     points/TIME-0                          names the objects that were garbage at that time: see `garbage`
+//!     points/TIME-0.deleted                  empty: the stream was gone at that time
+//! ```
+
+mod garbage;
+mod mover;
+mod objects;
+mod reads;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+pub(super) use self::mover::run;
+pub(crate) use self::reads::ReadSender;
+use super::export::{Answer, Place};
+use super::names::Protocol;
+use crate::config::queues::{Keep, Policies};
+use crate::storage::shared::Identity;
+use crate::storage::store::{ArchiveFault, ArchivedRun, Hold, Plan};
+use crate::storage::stream::TierFolder;
+
+/// What the thread asks of a shard, beside [`Task::Read`](super::export::Task::Read).
+#[derive(Debug)]
+pub(crate) enum TierTask {
+    /// Where reads go from now on. Without that they fail. They wait for the first of these tasks.
+    Attach(Option<ReadSender>),
+    /// The next page of the streams that have a policy or objects, behind that place.
+    Survey(Option<Place>, Arc<Policies>, Answer<(Vec<Surveyed>, Option<Place>)>),
+    /// Answered when the stream has committed what it had decided; with `None` if it has no object to write.
+    Plan {
+        place: Place,
+        keep: Keep,
+        random: u64,
+        prefers_successor: bool,
+        answer: Answer<Option<(Plan, Hold)>>,
+    },
+    Commit(Place, TierFolder, Box<Plan>, Answer<()>),
+    Objects(Place, Answer<Objects>),
+    /// The place is that of the log.
+    ReadEnded(Place, u64, Result<Vec<ArchivedRun>, ArchiveFault>),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Surveyed {
+    pub(crate) place: Place,
+    /// `None` for a stream that no protocol knows.
+    pub(crate) identity: Option<(Protocol, Identity)>,
+    /// That of its objects, if it has had any.
+    pub(crate) folder: Option<String>,
+    /// `None` unless it is led here.
+    pub(crate) led: Option<Led>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Led {
+    pub(crate) keep: Keep,
+    /// A policy names it, and its configuration does not allow that.
+    pub(crate) is_left_out: bool,
+    pub(crate) is_due: bool,
+    pub(crate) archived_bytes: u64,
+}
+
+/// What a stream has committed.
+#[derive(Debug)]
+pub(crate) struct Objects {
+    pub(crate) folder: TierFolder,
+    pub(crate) revision: u64,
+    /// By revision and random number.
+    pub(crate) names: HashSet<(u64, u64)>,
+}

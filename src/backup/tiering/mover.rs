@@ -1,0 +1,283 @@
+//! Surveys the streams once in each interval, gives those that are due their steps in turn, and serves reads beside that.
+
+use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::objects::{Packer, Vault};
+use super::reads::Indexes;
+use super::{Led, ReadSender, Surveyed, TierTask, garbage};
+use crate::backup::export::{Place, Slice, Task, ask, read_message};
+use crate::backup::names::{Folder, Source};
+use crate::backup::sweeps::Sweeps;
+use crate::backup::thread::{Progress, Shared};
+use crate::backup::writer::{Context, describe};
+use crate::backup::{Error, Result};
+use crate::config::queues::{Keep, Policies};
+use crate::storage::log::format::varint::Reader;
+use crate::storage::stream::TierFolder;
+
+/// Streams that are written at once. Each has an object in memory.
+const STEPS_MAX: usize = 4;
+/// A stream that fails is not tried more often.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A failed read is reported for so long. Whoever waits for it tries again sooner.
+const READ_FAILURE_LASTS: Duration = Duration::from_secs(5);
+
+/// A shard, and the place of a stream there.
+type Key = (usize, Place);
+
+struct Mover<'a> {
+    context: Rc<Context>,
+    shared: &'a Shared,
+    policies: Arc<Policies>,
+    streams: HashMap<Key, Tracked>,
+    queue: VecDeque<Key>,
+    steps: JoinSet<(Key, Result<Done>)>,
+    sweeps: Sweeps,
+    survey_failure: Option<String>,
+    read_failure: Option<(String, Instant)>,
+}
+
+/// A stream that is led here.
+struct Tracked {
+    name: String,
+    /// Where its first object goes.
+    folder: Option<Folder>,
+    has_objects: bool,
+    led: Led,
+    steps: u64,
+    collects_at: Instant,
+    /// It is in the queue, or has a step.
+    is_busy: bool,
+    failure: Option<(String, Instant)>,
+}
+
+/// What a step has done.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Done {
+    Nothing,
+    Object,
+    Garbage { has_objected: bool },
+}
+
+/// Never returns. Dropping it ends all work.
+pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: Arc<Policies>, interval: Duration) {
+    let (context, (streams, queue, steps, sweeps)) = (Rc::new(context), Default::default());
+    let mut mover =
+        Mover { context, shared, policies, streams, queue, steps, sweeps, survey_failure: None, read_failure: None };
+    let ((sender, mut asked), mut reads, indexes) =
+        (mpsc::unbounded_channel(), JoinSet::new(), Rc::new(Indexes::default()));
+    let (context, mut next_survey) = (mover.context.clone(), Instant::now());
+    let attach = || {
+        let task = |shard| Task::Tier(TierTask::Attach(Some(ReadSender::new(&context.shards, shard, &sender))));
+        (0..context.shards.count()).for_each(|shard| context.shards.give(shard, task(shard)));
+    };
+    attach();
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep_until(next_survey.into()) => {
+                mover.survey_failure = mover.survey().await.err().map(|error| shared.note_failure(error.to_string()));
+                next_survey = Instant::now() + interval;
+                mover.report();
+            },
+            // A reload may have replaced the stores.
+            () = shared.requested.notified() => attach(),
+            Some(read) = asked.recv() => drop(reads.spawn_local(read.carry_out(context.clone(), indexes.clone()))),
+            Some(read) = reads.join_next() => mover.end_read(read.expect("no read is aborted")),
+            Some(step) = mover.steps.join_next() => mover.end_step(step.expect("no step is aborted")),
+            _ = mover.sweeps.end_next(shared) => (),
+        }
+        while mover.steps.len() < STEPS_MAX
+            && let Some(key) = mover.queue.pop_front()
+        {
+            mover.begin_step(key);
+        }
+    }
+}
+
+impl Mover<'_> {
+    async fn survey(&mut self) -> Result<()> {
+        let shards = &*self.context.shards;
+        let mut sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
+        sources.iter_mut().for_each(|(source, _)| source.is_of_tiers = true);
+        let (mut all, mut here) = (Vec::new(), Vec::new());
+        for shard in 0..shards.count() {
+            let mut next = Some(None);
+            while let Some(after) = next {
+                let task = |answer| Task::Tier(TierTask::Survey(after, self.policies.clone(), answer));
+                let (page, more) = ask(shards, shard, task).await?;
+                for surveyed in page {
+                    let folder = first_folder(sources.iter().map(|(source, _)| source), &surveyed);
+                    here.extend(surveyed.folder.as_deref().and_then(Folder::of_tier).or_else(|| folder.clone()));
+                    all.push((shard, surveyed, folder));
+                }
+                next = more.map(Some);
+            }
+        }
+        self.sweeps.begin(&self.context, sources, &here.iter().collect::<Vec<_>>());
+        self.take_streams(all);
+        Ok(())
+    }
+
+    fn take_streams(&mut self, all: Vec<(usize, Surveyed, Option<Folder>)>) {
+        let (mut former, now, mut left_out) = (std::mem::take(&mut self.streams), Instant::now(), Vec::new());
+        for (shard, Surveyed { place, identity, folder: own, led }, folder) in all {
+            let Some(led) = led else { continue };
+            let name = identity.map_or_else(|| "a stream without a name".to_owned(), |(_, it)| describe(&it));
+            let (key, has_objects) = ((shard, place), own.is_some());
+            let known = former.remove(&key);
+            left_out
+                .extend((led.is_left_out && known.as_ref().is_none_or(|it| !it.led.is_left_out)).then(|| name.clone()));
+            let mut tracked = match known {
+                Some(known) => Tracked { folder, has_objects, led, ..known },
+                None => Tracked {
+                    name,
+                    folder,
+                    has_objects,
+                    led,
+                    steps: 0,
+                    collects_at: now,
+                    is_busy: false,
+                    failure: None,
+                },
+            };
+            let has_work = led.is_due || has_objects && tracked.collects_at <= now;
+            tracked.failure.take_if(|_| !has_work);
+            if has_work
+                && !tracked.is_busy
+                && tracked.failure.as_ref().is_none_or(|(_, at)| *at + RETRY_INTERVAL <= now)
+            {
+                tracked.is_busy = true;
+                self.queue.push_back(key);
+            }
+            self.streams.insert(key, tracked);
+        }
+        self.streams.extend(former.into_iter().filter(|(_, tracked)| tracked.is_busy));
+        if let [first, others @ ..] = &left_out[..] {
+            tracing::warn!(
+                "Tiering: local_age and local_bytes have no effect on {first} and {} more; see leat manual tiering",
+                others.len()
+            );
+        }
+    }
+
+    fn begin_step(&mut self, key: Key) {
+        let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
+        let (context, folder, keep) = (self.context.clone(), tracked.folder.clone(), tracked.led.keep);
+        tracked.steps += 1;
+        let is_even = tracked.steps.is_multiple_of(2);
+        // Garbage that cannot be collected must not keep messages from moving.
+        let collects = tracked.has_objects && tracked.collects_at <= Instant::now() && (is_even || !tracked.led.is_due);
+        let prefers_successor = tracked.steps.is_multiple_of(3);
+        self.steps.spawn_local(async move {
+            let (shard, place) = key;
+            let collect = async {
+                let objects =
+                    ask(&*context.shards, shard, |answer| Task::Tier(TierTask::Objects(place, answer))).await?;
+                Ok(Done::Garbage {
+                    has_objected: garbage::collect(&context.archive, &objects, context.retention_ns).await?,
+                })
+            };
+            (key, if collects { collect.await } else { write(&context, key, folder, keep, prefers_successor).await })
+        });
+    }
+
+    fn end_step(&mut self, (key, outcome): (Key, Result<Done>)) {
+        let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
+        let failure =
+            outcome.as_ref().err().map(|error| self.shared.note_failure(format!("{}: {error}", tracked.name)));
+        tracked.failure = failure.map(|text| (text, Instant::now()));
+        if let Ok(Done::Garbage { has_objected }) = outcome {
+            tracked.collects_at =
+                Instant::now() + Duration::from_nanos(self.context.retention_ns as u64) / garbage::ROUNDS;
+            if has_objected {
+                tracing::warn!(
+                    "Tiering: objects of {} were to be deleted, and are kept: does a copy of this store run?",
+                    tracked.name
+                );
+            }
+        }
+        tracked.led.is_due &= outcome != Ok(Done::Nothing);
+        tracked.is_busy = outcome.is_ok() && tracked.led.is_due;
+        self.queue.extend(tracked.is_busy.then_some(key));
+    }
+
+    fn end_read(&mut self, (key, outcome): (Key, Result<()>)) {
+        if let Err(error) = outcome {
+            let name = self.streams.get(&key).map_or("a stream", |tracked| &tracked.name);
+            self.read_failure = Some((self.shared.note_failure(format!("{name}: {error}")), Instant::now()));
+        }
+    }
+
+    fn report(&mut self) {
+        self.read_failure.take_if(|(_, at)| at.elapsed() >= READ_FAILURE_LASTS);
+        let timed = self.read_failure.iter().chain(self.streams.values().flat_map(|tracked| &tracked.failure));
+        let failure =
+            self.survey_failure.iter().chain(timed.map(|(text, _)| text)).chain(self.sweeps.failures()).next();
+        let progress = Progress {
+            covered: Instant::now(),
+            pending_streams: self.streams.values().filter(|tracked| tracked.led.is_due).count(),
+            archived_bytes: self.streams.values().map(|tracked| tracked.led.archived_bytes).sum(),
+        };
+        self.shared.report(progress, failure.cloned());
+    }
+}
+
+fn first_folder<'a>(mut sources: impl Iterator<Item = &'a Source>, surveyed: &Surveyed) -> Option<Folder> {
+    let (protocol, identity) = surveyed.identity.as_ref()?;
+    Some(Folder::new(
+        sources.find(|source| source.protocol == *protocol)?,
+        &identity.account,
+        &identity.name,
+        identity.id,
+    ))
+}
+
+/// Writes the next object of a stream, if it has one to write.
+async fn write(
+    context: &Context,
+    (shard, place): Key,
+    first: Option<Folder>,
+    keep: Keep,
+    prefers_successor: bool,
+) -> Result<Done> {
+    let (shards, random) = (&*context.shards, fastrand::u64(..));
+    let task = |answer| Task::Tier(TierTask::Plan { place, keep, random, prefers_successor, answer });
+    let Some((mut plan, hold)) = ask(shards, shard, task).await? else { return Ok(Done::Nothing) };
+    let folder = match (plan.folder.take(), first) {
+        (Some(folder), _) => folder,
+        (None, Some(first)) => {
+            let mut key = vec![0; 32];
+            getrandom::fill(&mut key).map_err(|error| Error::Failed(format!("no randomness: {error}")))?;
+            TierFolder { path: first.to_string(), key }
+        }
+        (None, None) => return Ok(Done::Nothing),
+    };
+    let vault = Vault::of(&folder)?;
+    let (mut packer, mut rest) = (Packer::new(&vault, &plan.object), Some(hold));
+    'packing: while let Some(hold) = rest.take() {
+        let Slice { hold, messages, is_last } =
+            ask(shards, shard, |answer| Task::Read(place, hold, 0..=u64::MAX, answer)).await?;
+        let reader = &mut Reader::new(&messages.bytes);
+        while !reader.rest().is_empty() {
+            let message = read_message(reader).expect("a shard has written it");
+            if !plan.take(&message) {
+                break 'packing;
+            }
+            packer.add(&message)?;
+        }
+        rest = (!is_last).then_some(hold);
+    }
+    if plan.is_void() {
+        return Ok(Done::Nothing);
+    }
+    context.archive.prepare(&vault.folder.source).await?;
+    context.archive.put_sealed(&vault.path_of(&plan.object), packer.finish(&mut plan.object)?).await?;
+    ask(shards, shard, |answer| Task::Tier(TierTask::Commit(place, folder, Box::new(plan), answer))).await?;
+    Ok(Done::Object)
+}

@@ -1,0 +1,135 @@
+//! Carries out the reads of the stores.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use indexmap::IndexMap;
+use tokio::sync::OnceCell;
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::TierTask;
+use super::objects::{Index, Vault};
+use crate::backup::archive::Archive;
+use crate::backup::export::{Place, Shards, Task};
+use crate::backup::writer::Context;
+use crate::backup::{Error, Result};
+use crate::storage::store::{ArchiveFault, ArchiveRead, ArchivedRun};
+use crate::storage::stream::Object;
+
+/// A read that hangs is begun anew after this.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Each takes about 8 KiB.
+const INDEXES_MAX: usize = 1024;
+
+type SharedIndex = Rc<OnceCell<Index>>;
+
+/// The indexes that were used last, by the names of their objects, the latest at the back.
+#[derive(Default)]
+pub(super) struct Indexes(RefCell<IndexMap<(u64, u64), SharedIndex>>);
+
+/// Where one shard sends its reads. The stores bound their number.
+pub(crate) struct ReadSender {
+    shards: Arc<dyn Shards>,
+    shard: usize,
+    sender: UnboundedSender<Reading>,
+}
+
+/// A read that is answered when this is dropped, also if the thread has ended.
+pub(super) struct Reading {
+    shards: Arc<dyn Shards>,
+    shard: usize,
+    place: Place,
+    read: ArchiveRead,
+    outcome: Result<Vec<ArchivedRun>, ArchiveFault>,
+}
+
+impl ReadSender {
+    pub(super) fn new(shards: &Arc<dyn Shards>, shard: usize, sender: &UnboundedSender<Reading>) -> Self {
+        Self { shards: shards.clone(), shard, sender: sender.clone() }
+    }
+
+    pub(crate) fn send(&self, place: Place, read: ArchiveRead) {
+        let (shards, outcome) = (self.shards.clone(), Err(ArchiveFault::Unavailable));
+        let _ = self.sender.send(Reading { shards, shard: self.shard, place, read, outcome });
+    }
+}
+
+impl std::fmt::Debug for ReadSender {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReadSender").field("shard", &self.shard).finish_non_exhaustive()
+    }
+}
+
+impl Indexes {
+    fn of(&self, object: &Object) -> SharedIndex {
+        let (mut all, name) = (self.0.borrow_mut(), (object.revision, object.random));
+        let index = all.shift_remove(&name).unwrap_or_default();
+        if all.len() >= INDEXES_MAX {
+            all.shift_remove_index(0);
+        }
+        all.entry(name).or_insert(index).clone()
+    }
+}
+
+impl Reading {
+    /// Returns where the stream is, and what has gone wrong.
+    pub(super) async fn carry_out(
+        mut self,
+        context: Rc<Context>,
+        indexes: Rc<Indexes>,
+    ) -> ((usize, Place), Result<()>) {
+        let mut gone_upto = self.read.object.last_seq;
+        let late = |_| Err(Error::Failed(format!("the archive has not answered for {} seconds", TIMEOUT.as_secs())));
+        let outcome = match tokio::time::timeout(TIMEOUT, self.runs(&context.archive, &indexes, &mut gone_upto))
+            .await
+            .unwrap_or_else(late)
+        {
+            Ok(runs) => {
+                self.outcome = Ok(runs);
+                Ok(())
+            }
+            Err(error @ Error::Failed(_)) => Err(error),
+            Err(error) => {
+                self.outcome = Err(ArchiveFault::Gone(gone_upto));
+                Err(Error::Failed(format!(
+                    "messages {} to {gone_upto} cannot be read: {error}",
+                    self.read.seqs.start()
+                )))
+            }
+        };
+        ((self.shard, self.place), outcome)
+    }
+
+    /// The runs up to the first damaged one. Lowers `gone_upto` if only a part of the object is at fault.
+    async fn runs(&self, archive: &Archive, indexes: &Indexes, gone_upto: &mut u64) -> Result<Vec<ArchivedRun>> {
+        let ArchiveRead { folder, object, seqs, .. } = &self.read;
+        let vault = Vault::of(folder)?;
+        let (path, index) = (vault.path_of(object), indexes.of(object));
+        let damaged = || Error::Damaged(path.clone());
+        let part = async |range| match archive.part(&path, range).await {
+            Err(Error::Missing(_)) if archive.data_names(&vault.folder).await?.is_empty() => {
+                Err(Error::Failed(format!("the archive has nothing in {}: is it the right one?", vault.folder)))
+            }
+            outcome => outcome,
+        };
+        let read_index =
+            async || vault.index(&path, object.index_at, &part(object.index_at..object.end).await?).ok_or_else(damaged);
+        let runs = index.get_or_try_init(read_index).await?.runs(seqs);
+        let ((last, first), (_, end)) = runs.first().zip(runs.last()).ok_or_else(damaged)?;
+        let bytes = part(first.start..end.end).await?;
+        let open = |(_, at): &(u64, std::ops::Range<u64>)| {
+            vault.run(&path, at.start, bytes.get((at.start - first.start) as usize..(at.end - first.start) as usize)?)
+        };
+        *gone_upto = *last;
+        Some(Vec::from_iter(runs.iter().map_while(open))).filter(|sound| !sound.is_empty()).ok_or_else(damaged)
+    }
+}
+
+impl Drop for Reading {
+    fn drop(&mut self) {
+        let outcome = std::mem::replace(&mut self.outcome, Err(ArchiveFault::Unavailable));
+        self.shards.give(self.shard, Task::Tier(TierTask::ReadEnded(self.place, self.read.id, outcome)));
+    }
+}

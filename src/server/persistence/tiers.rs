@@ -1,0 +1,143 @@
+//! A shard's part of tiering: it carries out the [tasks](TierTask) of that thread, and passes the reads of its stores on to it.
+
+use std::task::Poll;
+
+use super::exports::{GONE, Services};
+use crate::backup::export::{Answer, Place};
+use crate::backup::names::Protocol;
+use crate::backup::tiering::{Led, Objects, ReadSender, Surveyed, TierTask};
+use crate::base::clock::Clock;
+use crate::config::queues::{Keep, Policies};
+use crate::storage::shared::SharedLog;
+use crate::storage::store::{ArchiveFault, Hold, Plan};
+
+#[derive(Debug, Default)]
+pub(super) struct Tiers {
+    /// `None` until the thread, or the lack of one, is known.
+    sender: Option<Option<ReadSender>>,
+    /// They wait for a commit.
+    plannings: Vec<Planning>,
+    /// A read has failed because no archive is open.
+    lacks_archive: bool,
+}
+
+#[derive(Debug)]
+struct Planning {
+    place: Place,
+    keep: Keep,
+    random: u64,
+    prefers_successor: bool,
+    answer: Answer<Option<(Plan, Hold)>>,
+}
+
+impl Tiers {
+    /// Whoever has asked may have given up, so no answer is sure to arrive.
+    pub(super) fn take(&mut self, services: &mut Services<'_>, task: TierTask) {
+        let (now, instance) = (services.now, services.instance);
+        match task {
+            TierTask::Attach(sender) => {
+                (self.lacks_archive, self.sender) = (self.lacks_archive && sender.is_none(), Some(sender))
+            }
+            TierTask::Survey(after, policies, answer) => {
+                let (places, next) = services.page(after);
+                let _ = answer.send(Ok((
+                    places.into_iter().filter_map(|place| survey(services, &policies, place)).collect(),
+                    next,
+                )));
+            }
+            // The stores of that task are closed.
+            TierTask::Plan { place, .. }
+            | TierTask::Commit(place, ..)
+            | TierTask::Objects(place, _)
+            | TierTask::ReadEnded(place, ..)
+                if place.instance != instance => {}
+            TierTask::Plan { place, keep, random, prefers_successor, answer } => {
+                self.plannings.push(Planning { place, keep, random, prefers_successor, answer });
+            }
+            TierTask::Commit(place, folder, plan, answer) => {
+                let outcome = services.logs[place.log].store.tiering().commit(now, place.of, folder, &plan);
+                let _ = answer.send(outcome.map_err(str::to_owned));
+            }
+            TierTask::Objects(place, answer) => {
+                let tier = services.logs[place.log].store.stream(place.of).and_then(|stream| stream.tier());
+                let _ = answer.send(tier.ok_or_else(|| GONE.to_owned()).map(|tier| Objects {
+                    folder: tier.folder.clone(),
+                    revision: tier.revision,
+                    names: tier.objects.iter().map(|object| (object.revision, object.random)).collect(),
+                }));
+            }
+            TierTask::ReadEnded(place, id, outcome) => {
+                services.logs[place.log].store.reader().archive_read_ended(now.tick(), id, outcome)
+            }
+        }
+    }
+
+    /// Comes before the stores have their turn. Returns whether a task still waits.
+    #[inline]
+    pub(super) fn plan(&mut self, now: &Clock, logs: &mut [SharedLog]) -> bool {
+        for planning @ Planning { place, keep, random, prefers_successor, .. } in std::mem::take(&mut self.plannings) {
+            match logs[place.log].store.tiering().plan(now, place.of, keep, random, prefers_successor) {
+                Poll::Ready(plan) => _ = planning.answer.send(Ok(plan)),
+                Poll::Pending => self.plannings.extend((!planning.answer.is_closed()).then_some(planning)),
+            }
+        }
+        !self.plannings.is_empty()
+    }
+
+    /// Comes after the turn of a store. Returns whether that needs another one.
+    #[inline]
+    pub(super) fn pass_reads(
+        &mut self,
+        now: &Clock,
+        instance: u64,
+        log: usize,
+        SharedLog { store, .. }: &mut SharedLog,
+    ) -> bool {
+        let Some(sender) = &self.sender else { return false };
+        let reads = store.tiering().take_reads(now);
+        let has_any = !reads.is_empty();
+        for read in reads {
+            if let Some(sender) = sender {
+                sender.send(Place { instance, log, of: read.of }, read);
+                continue;
+            }
+            if !std::mem::replace(&mut self.lacks_archive, true) {
+                tracing::error!("{NO_ARCHIVE}");
+            }
+            store.reader().archive_read_ended(now.tick(), read.id, Err(ArchiveFault::Unavailable));
+        }
+        has_any
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        self.lacks_archive.then(|| NO_ARCHIVE.to_owned())
+    }
+}
+
+const NO_ARCHIVE: &str =
+    "Streams have messages in an archive, and none is open: see the block `tiering` in leat manual tiering";
+
+/// `None` for a stream that has neither a policy nor objects.
+fn survey(services: &mut Services<'_>, policies: &Policies, place @ Place { log, of, .. }: Place) -> Option<Surveyed> {
+    let identity = services.identify(place).map(|(protocol, identity, _)| (protocol, identity));
+    let (named, suits) = match &identity {
+        Some((Protocol::Streaming, identity)) => (policies.keep_of_channel(&identity.name), true),
+        Some((Protocol::JetStream, identity)) => {
+            let suits = services.jetstream.is_some_and(|jetstream| jetstream.suits_tiering(log, of));
+            (policies.keep_of_stream(&identity.account, &identity.name), suits)
+        }
+        None => (Keep::default(), false),
+    };
+    let store = &mut services.logs[log].store;
+    let stream = store.stream(of).filter(|stream| !named.is_all() || stream.tier().is_some())?;
+    let keep = if suits && stream.config().suits_tiering() { named } else { Keep::default() };
+    let (folder, archived_bytes) = stream.tier().map(|tier| (tier.folder.path.clone(), tier.bytes)).unzip();
+    let tiering = store.tiering();
+    let led = tiering.decides(of).then(|| Led {
+        keep,
+        is_left_out: keep != named,
+        is_due: tiering.is_due(services.now, of, keep),
+        archived_bytes: archived_bytes.unwrap_or(0),
+    });
+    Some(Surveyed { place, identity, folder, led })
+}

@@ -1,0 +1,253 @@
+//! Moving the oldest messages of a stream to [objects of an archive](crate::storage::stream::Tier). The store plans an object and commits it. In between,
+//! somebody else reads its messages and uploads them, and may fail or come too late: nothing has changed then.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::task::Poll;
+
+use super::reads::archive::ArchiveRead;
+use super::{Barrier, Hold, Store, StreamSlot};
+use crate::base::clock::{Clock, Tick, Time};
+use crate::config::queues::Keep;
+use crate::storage::log::{Format, Message, StreamId};
+use crate::storage::stream::{Accounting, Archived, Object, Stream, Tier, TierFolder};
+
+/// An object takes no further message then.
+const OBJECT_BYTES: u64 = if cfg!(test) { 300 << 10 } else { 32 << 20 };
+/// Entries of the index whose messages are held for one.
+const ENTRIES_MAX: usize = 2048;
+/// A stream exceeds what it keeps by one of so many parts before messages move, so that objects are not tiny. These bound that.
+const SLACK_PARTS: u64 = 4;
+const SLACK_NS_MAX: i64 = 600_000_000_000;
+/// An object is written again when less than one of so many of its messages is left.
+const SPARSE_PARTS: u64 = 4;
+/// So many objects are merged, or more.
+const MERGE_COUNT: usize = if cfg!(test) { 3 } else { 8 };
+/// What a change takes in the log, and an object in a checkpoint.
+const RECORD_BYTES: usize = 256;
+/// After a full object, a stream counts as behind until the next one, and no longer than this.
+const BEHIND_NS: i64 = 30_000_000_000;
+
+/// The last object that was planned for a stream.
+#[derive(Debug)]
+pub(super) struct Upload {
+    /// As in its name. `None` once it is decided.
+    random: Option<u64>,
+    /// Another leader may erase what this one has read.
+    term: Option<u64>,
+    barrier: Barrier,
+    is_tainted: bool,
+    behind_until: Option<Tick>,
+}
+
+/// An object that is to be written. It [takes](Plan::take) the messages of its [`Hold`].
+#[derive(Debug)]
+pub(crate) struct Plan {
+    /// `None` for the first object of a stream.
+    pub(crate) folder: Option<TierFolder>,
+    pub(crate) object: Object,
+    accounting: Accounting,
+    /// `None` if it succeeds other objects.
+    excess: Option<Excess>,
+}
+
+/// The oldest messages move until they have so many bytes, and are newer than that time.
+#[derive(Clone, Copy, Debug)]
+struct Excess {
+    bytes: u64,
+    time: Time,
+}
+
+/// See the module.
+pub(crate) struct Tiering<'a>(&'a mut Store);
+
+impl Plan {
+    /// Returns `false` if the object ends before this message.
+    pub(crate) fn take(&mut self, message: &Message<'_>) -> bool {
+        let Self { object, accounting, excess, .. } = self;
+        if let Some(Excess { bytes, time }) = *excess {
+            if object.plain_bytes >= OBJECT_BYTES || object.bytes >= bytes && message.time > time {
+                return false;
+            }
+            object.last_seq = message.seq;
+        }
+        object.add(message, *accounting);
+        true
+    }
+
+    /// Whether it has found nothing to move.
+    pub(crate) fn is_void(&self) -> bool {
+        self.excess.is_some() && self.object.count == 0
+    }
+}
+
+/// The messages that a stream has too many of in its log.
+fn excess(stream: &Stream, keep: Keep, now: Time) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
+    let logged = stream.bytes().saturating_sub(stream.tier().map_or(0, |tier| tier.bytes));
+    let bytes = keep.bytes.map_or(0, |kept| logged.saturating_sub(kept));
+    let time = keep.age_ns.map_or(Time::MIN, |age| now.saturating_sub(age));
+    let (_, oldest) = stream.oldest_logged(1)?;
+    let is_large = keep.bytes.is_some_and(|kept| bytes > OBJECT_BYTES.min(kept / SLACK_PARTS));
+    let is_old =
+        keep.age_ns.is_some_and(|age| oldest <= time.saturating_sub(SLACK_NS_MAX.min(age / SLACK_PARTS as i64)));
+    let (seqs, _) = (is_large || is_old).then(|| stream.oldest_logged(ENTRIES_MAX))??;
+    Some((seqs, Some(Excess { bytes, time })))
+}
+
+/// The numbers of objects that one should succeed.
+fn outdated(stream: &Stream) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
+    let Tier { objects, .. } = stream.tier()?;
+    // Limits are going to take the rest of the first.
+    let is_sparse =
+        |object: &Object| object.left * SPARSE_PARTS < object.count && object.first_seq > stream.first_seq();
+    let singles = objects.iter().filter(|object| object.is_tainted || is_sparse(object)).map(Object::seqs);
+    // Each merge doubles the size of what a message is in, so it takes part in few.
+    let (mut merged, mut sum, mut largest) = (None, 0, 0);
+    for (object, count) in objects.iter().rev().zip(1..) {
+        (sum, largest) = (sum + object.bytes, object.bytes.max(largest));
+        if sum > OBJECT_BYTES {
+            break;
+        }
+        if count >= MERGE_COUNT && 2 * largest <= sum {
+            merged = Some(object.first_seq..=stream.archived_upto());
+        }
+    }
+    let owes_nothing = |seqs: &RangeInclusive<u64>| stream.needed_in(seqs.clone()) == stream.live_in(seqs.clone());
+    singles.chain(merged).find(owes_nothing).map(|seqs| (seqs, None))
+}
+
+impl Upload {
+    pub(super) fn taint(&mut self) {
+        self.is_tainted = true;
+    }
+}
+
+impl StreamSlot {
+    fn term(&self) -> Option<u64> {
+        self.replica.as_ref().map(|replica| replica.applied().term)
+    }
+}
+
+impl Store {
+    pub(crate) fn tiering(&mut self) -> Tiering<'_> {
+        Tiering(self)
+    }
+
+    /// Whether objects are being written as fast as they can be. Whoever brings old messages should wait then.
+    pub(crate) fn is_archive_behind(&self, now: &Clock, of: StreamId) -> bool {
+        self.streams.uploads.get(&of).is_some_and(|upload| upload.behind_until > Some(now.tick()))
+    }
+}
+
+impl Tiering<'_> {
+    /// A stream for which this server decides, and may decide on objects.
+    fn slot(&self, of: StreamId) -> Option<&StreamSlot> {
+        let slot = self.0.streams.slot(of).filter(|slot| !slot.is_follower() && !slot.stream.config().is_memory())?;
+        (slot.leader().is_some() && self.0.replicas.knows_tiers || slot.replica.is_none()).then_some(slot)
+    }
+
+    pub(crate) fn decides(&self, of: StreamId) -> bool {
+        self.slot(of).is_some()
+    }
+
+    /// Whether there may be an object to write.
+    pub(crate) fn is_due(&self, now: &Clock, of: StreamId, keep: Keep) -> bool {
+        self.slot(of)
+            .is_some_and(|slot| excess(&slot.stream, keep, now.time()).or_else(|| outdated(&slot.stream)).is_some())
+    }
+
+    /// Plans an object with `random` in its name, in place of any other. While that is pending, ask again after the next turn.
+    /// Whoever changes `prefers_successor` with each call starves neither kind.
+    pub(crate) fn plan(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        keep: Keep,
+        random: u64,
+        prefers_successor: bool,
+    ) -> Poll<Option<(Plan, Hold)>> {
+        let Some((term, pending)) = self.slot(of).map(|slot| (slot.term(), slot.draft.pending())) else {
+            return Poll::Ready(None);
+        };
+        let store = &mut *self.0;
+        let former = store.streams.uploads.remove(&of);
+        let behind_until = former.as_ref().and_then(|upload| upload.behind_until);
+        let new = Upload { random: Some(random), term, barrier: Barrier::default(), is_tainted: false, behind_until };
+        let mut upload = former.filter(|upload| (upload.random, upload.term) == (new.random, term)).unwrap_or(new);
+        // The object before may not be committed yet, nor an erasure.
+        let has_passed = store.has_passed(of, &mut upload.barrier, pending);
+        store.replicas.need_format(now, Format::Tiered);
+        let stream = &store.streams.existing(of).stream;
+        let chosen = (has_passed && prefers_successor).then(|| outdated(stream)).flatten();
+        let chosen =
+            chosen.or_else(|| has_passed.then(|| excess(stream, keep, now.time()).or_else(|| outdated(stream)))?);
+        let (revision, folder) = stream.tier().map(|tier| (tier.revision, tier.folder.clone())).unzip();
+        let (revision, accounting) = (revision.unwrap_or(0) + 1, stream.config().accounting);
+        upload.behind_until.take_if(|_| has_passed && chosen.is_none());
+        store.streams.uploads.insert(of, upload);
+        let Some((seqs, excess)) = chosen else { return if has_passed { Poll::Ready(None) } else { Poll::Pending } };
+        let mut object = Object::default();
+        (object.revision, object.random, object.first_seq, object.last_seq) =
+            (revision, random, *seqs.start(), *seqs.end());
+        Poll::Ready(
+            store.reader().hold_within(of, seqs).map(|hold| (Plan { folder, object, accounting, excess }, hold)),
+        )
+    }
+
+    /// Decides on an object that is in the archive for good.
+    ///
+    /// # Errors
+    /// Why it is garbage instead.
+    pub(crate) fn commit(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        folder: TierFolder,
+        plan: &Plan,
+    ) -> Result<(), &'static str> {
+        const OUTDATED: &str = "its leader has changed";
+        let (term, mut object, store) = (self.slot(of).ok_or(OUTDATED)?.term(), plan.object, &mut *self.0);
+        let upload =
+            store.streams.uploads.get_mut(&of).filter(|it| (it.random, it.term) == (Some(object.random), term));
+        let upload = upload.ok_or(OUTDATED)?;
+        (upload.random, object.is_tainted) = (None, upload.is_tainted);
+        if plan.excess.is_some() {
+            upload.behind_until = (object.plain_bytes >= OBJECT_BYTES).then(|| now.tick() + BEHIND_NS);
+        }
+        let (stream, draft, mut recorder) = store.writer().decide(now, of).ok_or(OUTDATED)?;
+        let decided = draft.on(stream).archive(Arc::new(Archived { folder, object }), RECORD_BYTES, &mut recorder);
+        decided.map_err(|_| "the disk is full")?;
+        store.log.expect_growth(RECORD_BYTES);
+        store.writer().decided(of, &[]);
+        Ok(())
+    }
+
+    /// What readers want of the archive. Each is answered with [`Reader::archive_read_ended`](super::reads::Reader::archive_read_ended).
+    pub(crate) fn take_reads(&mut self, now: &Clock) -> Vec<ArchiveRead> {
+        self.0.reads.archive.take(now.tick())
+    }
+
+    /// A message is about to be erased: no object that has it may stay.
+    pub(super) fn note_erasure(&mut self, of: StreamId, seq: u64) {
+        let has_upload = self.0.streams.uploads.get_mut(&of).map(Upload::taint).is_some();
+        if let Some(slot) = self.0.streams.slot_mut(of).filter(|slot| !slot.is_follower())
+            && (has_upload || slot.stream.tier().is_some())
+        {
+            slot.draft.on(&slot.stream).taint(seq);
+        }
+    }
+
+    /// Does without the accounts of removed messages that the archive has lost, which would hold up all limits.
+    pub(super) fn write_off(&mut self, now: &Clock, of: StreamId) {
+        for seqs in Vec::from_iter(self.0.reads.archive.gone(of)) {
+            if self
+                .0
+                .writer()
+                .decide_unasked(now, of, |stream, draft, recorder| draft.on(stream).lose(seqs, false, recorder))
+                == Some(true)
+            {
+                self.0.streams.wake(of);
+            }
+        }
+    }
+}

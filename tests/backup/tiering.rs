@@ -1,0 +1,281 @@
+//! Streams whose oldest messages are in an archive.
+
+use std::fs;
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use serde_json::{Value, json};
+
+use super::{Archive, Origin, SYSTEM, back_up, bucket};
+use crate::operation::metrics::Metrics;
+use crate::streaming::stan::{Stan, sequences, streaming_on_files};
+use crate::streaming::wire::Start;
+use crate::support::cluster::{Cluster, ELECTION, Snapshot};
+use crate::support::config::Config;
+use crate::support::js_api::{JsApi, error_of};
+use crate::support::{Server, TIMEOUT, wait_until};
+
+const KEPT: u64 = 100_000;
+const BYTES: usize = 10_000;
+
+/// Each stream and channel keeps [`KEPT`] bytes.
+fn block(archive: &Archive, retention: &str) -> String {
+    let Archive { url, keys, .. } = archive;
+    format!(
+        "\nleat {{ segment_size: 1MB\ntiering {{ url: {url:?}, interval: 100ms, retention: {retention}\n{keys} }}
+           policies: [{{ stream: \"*\", local_bytes: {KEPT} }}, {{ channel: \"*\", local_bytes: {KEPT} }}] }}\n"
+    )
+}
+
+fn text(archive: &Archive, retention: &str) -> String {
+    format!("jetstream {{ store_dir: store, max_file_store: 3MB }}\n{SYSTEM}{}", block(archive, retention))
+}
+
+fn payload(seq: u64) -> String {
+    let mut random = fastrand::Rng::with_seed(seq);
+    std::iter::repeat_with(|| random.alphanumeric()).take(BYTES).collect()
+}
+
+fn metric(server: &Server, name: &str) -> u64 {
+    Metrics::of(server, "").sum(name, "")
+}
+
+fn await_archived(server: &Server) {
+    wait_until("the server has no more than it keeps", TIMEOUT, || {
+        server.get_json("/jsz")["storage"].as_u64() <= Some(KEPT * 5 / 4)
+    });
+}
+
+impl Origin {
+    /// With the stream `S`.
+    fn tiered(archive: &Archive, more: &Value) -> Self {
+        let mut origin = Self::start_with(&text(archive, "1h"));
+        origin.create("S", more);
+        origin
+    }
+
+    /// Stores the next messages of `S`, each on one of seven subjects.
+    fn grow(&mut self, count: u64) {
+        let last = self.api.stream_state("S")["last_seq"].as_u64().expect("a number");
+        (last + 1..=last + count)
+            .for_each(|seq| assert_eq!(self.api.ask(&format!("S.{}", seq % 7), &payload(seq))["seq"], seq));
+    }
+
+    fn get(&mut self, request: &Value) -> Value {
+        self.api.request("STREAM.MSG.GET.S", request)
+    }
+}
+
+/// Begins a consumer, and asks it for so many messages.
+fn pull(api: &mut JsApi, stream: &str, more: &Value, count: usize) {
+    let (name, mut config) = (format!("c{}", fastrand::u32(..)), more.clone());
+    config["ack_policy"] = "none".into();
+    assert_eq!(api.create_consumer(stream, &name, &config)["error"], Value::Null);
+    api.0.send(format!("PUB $JS.API.CONSUMER.MSG.NEXT.{stream}.{name} _JS {}\r\n{count}\r\n", count.to_string().len()));
+}
+
+#[track_caller]
+fn assert_delivers(api: &mut JsApi, stream: &str, more: &Value, seqs: impl IntoIterator<Item = u64>) {
+    let seqs = Vec::from_iter(seqs);
+    pull(api, stream, more, seqs.len());
+    seqs.into_iter().for_each(|seq| assert!(api.0.next_msg().text() == payload(seq), "message {seq}"));
+}
+
+#[test]
+fn a_stream_of_ten_times_its_volume_is_read_back_in_every_way_after_kills() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({}));
+    for round in 0..15 {
+        origin.grow(200);
+        if round % 2 == 0 {
+            let objects = archive.objects("data");
+            wait_until("an object is uploaded", TIMEOUT, || {
+                archive.objects("data") != objects
+                    || origin.server.get_json("/jsz")["storage"].as_u64() < Some(2 * KEPT)
+            });
+            origin.restart();
+        }
+        await_archived(&origin.server);
+    }
+    wait_until("the files are free", TIMEOUT, || metric(&origin.server, "leat_log_file_bytes") < 20 << 20);
+    origin.restart();
+    assert_eq!(origin.api.stream_state("S")["bytes"], 3000 * (BYTES + 33));
+    assert_delivers(&mut origin.api, "S", &json!({}), 1..=3000);
+    assert_delivers(&mut origin.api, "S", &json!({"filter_subject": "S.3"}), (3..=3000).step_by(7));
+    let time = origin.get(&json!({"seq": 1234}))["message"]["time"].take();
+    assert_delivers(&mut origin.api, "S", &json!({"deliver_policy": "by_start_time", "opt_start_time": time}), [1234]);
+    assert_eq!(origin.get(&json!({"seq": 100, "next_by_subj": "S.0"}))["message"]["seq"], 105);
+
+    let mirror = json!({"name": "M", "mirror": {"name": "S", "opt_start_seq": 2801}});
+    origin.api.expect("STREAM.CREATE.M", &mirror);
+    assert_delivers(&mut origin.api, "M", &json!({}), 2801..=3000);
+}
+
+#[test]
+fn limits_purges_and_erasures_count_exactly_and_free_the_archive() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({"max_msgs": 250}));
+    for _ in 0..2 {
+        origin.grow(140);
+        await_archived(&origin.server);
+    }
+    assert_eq!(origin.api.expect("STREAM.PURGE.S", &json!({"filter": "S.0"}))["purged"], 36);
+    assert_eq!(origin.api.expect("STREAM.PURGE.S", &json!({"seq": 50}))["purged"], 16);
+    let before = archive.objects("data");
+    origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": 100}));
+    wait_until("its object is written again", TIMEOUT, || archive.objects("data").len() > before.len());
+    origin.restart();
+    let left = Vec::from_iter((50..=280).filter(|seq| seq % 7 != 0 && *seq != 100));
+    let state = origin.api.stream_state("S");
+    assert_eq!([&state["bytes"], &state["num_subjects"]], [left.len() * (BYTES + 33), 6]);
+    assert_delivers(&mut origin.api, "S", &json!({}), left.clone());
+
+    origin.config.reload(&origin.server, &text(&archive, "100ms"));
+    wait_until("the old one is deleted", TIMEOUT, || before.iter().any(|path| !path.exists()));
+    origin.restart();
+    assert_delivers(&mut origin.api, "S", &json!({}), left);
+    origin.api.expect("STREAM.DELETE.S", &Value::Null);
+    wait_until("all are deleted", TIMEOUT, || archive.objects("data").is_empty());
+}
+
+#[test]
+fn without_the_archive_publishers_go_on_and_readers_wait() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({"max_msgs": 100}));
+    origin.grow(100);
+    await_archived(&origin.server);
+    let (place, away) = (archive.dir.path(), origin.config.dir.path().join("away"));
+    // As a disk that is not mounted.
+    fs::rename(place, &away).and_then(|()| fs::create_dir(place)).unwrap();
+    origin.config.rewrite("jetstream { store_dir: store }");
+    origin.restart();
+    assert!(origin.get(&json!({"seq": 50}))["error"]["description"].to_string().contains("archive"));
+    origin.server.await_stderr("Streams have messages in an archive, and none is open");
+    origin.grow(20);
+    assert_eq!(origin.api.stream_state("S")["first_seq"], 21);
+    assert_eq!(origin.get(&json!({"seq": 120}))["message"]["seq"], 120);
+
+    let mut reader = JsApi::new(origin.server.requester());
+    pull(&mut reader, "S", &json!({}), 100);
+    let only_reading =
+        format!("jetstream {{ store_dir: store }}\nleat {{ tiering {{ url: {place:?}, interval: 100ms }} }}");
+    origin.config.reload(&origin.server, &only_reading);
+    wait_until("it is told", TIMEOUT, || {
+        origin.server.get_json("/healthz")["warnings"].to_string().contains("the right one?")
+    });
+    assert_eq!(metric(&origin.server, "leat_tiering_failing"), 1);
+    reader.0.expect_nothing();
+    fs::rename(away, place).unwrap();
+    (21..=120).for_each(|seq| assert!(reader.0.next_msg().text() == payload(seq)));
+}
+
+#[test]
+fn damage_is_found_and_ends_with_a_purge() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({}));
+    origin.grow(100);
+    await_archived(&origin.server);
+    let path = archive.objects("data").remove(0);
+    let mut content = fs::read(&path).unwrap();
+    content[100] ^= 1;
+    fs::write(&path, content).unwrap();
+    origin.restart();
+    assert_ne!(error_of(&origin.get(&json!({"seq": 1}))), 0);
+    origin.server.await_stderr("cannot be read: tiers-jetstream-");
+    assert_eq!(origin.get(&json!({"seq": 30}))["message"]["data"], BASE64.encode(payload(30).as_bytes()));
+    origin.api.expect("STREAM.PURGE.S", &json!({"seq": 30}));
+    wait_until("the bytes are counted anew", TIMEOUT, || origin.api.stream_state("S")["bytes"] == 71 * (BYTES + 33));
+    assert_delivers(&mut origin.api, "S", &json!({}), 30..=100);
+}
+
+#[test]
+fn a_copy_of_the_store_keeps_its_objects_from_the_original() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({}));
+    origin.grow(100);
+    await_archived(&origin.server);
+    origin.server.kill();
+    let store = origin.config.dir.path().join("copy");
+    fs::create_dir(&store).unwrap();
+    Snapshot::of(&origin.server.dir().join("store")).restore(&store);
+    let mut copy = Origin::start_with(&format!("jetstream {{ store_dir: {store:?} }}{}", block(&archive, "8s")));
+    origin.restart();
+    origin.api.expect("STREAM.PURGE.S", &json!({}));
+    origin.restart();
+    copy.server.await_stderr("were to be deleted, and are kept");
+    assert!(archive.objects("points").is_empty());
+    assert_delivers(&mut copy.api, "S", &json!({}), 1..=100);
+}
+
+#[test]
+fn one_message_of_a_bucket_takes_two_requests_and_a_backup_has_them_all() {
+    let (_process, archive) = bucket::start();
+    let with_backup = text(&archive, "1h") + &archive.block("");
+    let mut origin = Origin::start_with(&with_backup.replace("] }\n\nleat {", "]\n"));
+    origin.create("S", &json!({}));
+    for _ in 0..2 {
+        origin.grow(200);
+        await_archived(&origin.server);
+    }
+    back_up(&origin.server);
+    origin.restart();
+    // The first listings of the source and of the stream's folder.
+    wait_until("the start is over", TIMEOUT, || metric(&origin.server, "leat_tiering_requests_total") >= 4);
+    let requests = metric(&origin.server, "leat_tiering_requests_total");
+    assert_eq!(origin.get(&json!({"seq": 300}))["message"]["seq"], 300);
+    assert!(metric(&origin.server, "leat_tiering_requests_total") <= requests + 2);
+    assert!(archive.restored("").contents("S") == origin.contents("S"));
+    assert_delivers(&mut origin.api, "S", &json!({}), 1..=400);
+}
+
+#[test]
+fn a_new_replica_copies_only_the_local_part_and_can_lead() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1, 2, 1], |_, settings| settings.top += &block(&archive, "1h"));
+    let mut caller = cluster.caller(0);
+    caller.expect("STREAM.CREATE.S", &json!({"name": "S", "subjects": ["S.*"], "num_replicas": 3}));
+    cluster.make_leader("S", 0);
+    (1..=500).for_each(|seq| assert_eq!(caller.insist(&format!("S.{}", seq % 7), &[], &payload(seq))["seq"], seq));
+    (0..3).for_each(|number| await_archived(&cluster[number]));
+    cluster.kill(2);
+    cluster.wipe(2);
+    caller.expect("STREAM.MSG.DELETE.S", &json!({"seq": 10}));
+    let expected = caller.expect("STREAM.INFO.S", &json!({"subjects_filter": ">"}))["state"].take();
+    cluster.restart(2);
+    cluster.await_current("S");
+    assert!(metric(&cluster[2], "leat_log_published_bytes_total") < 3 * KEPT);
+    cluster.kill(2);
+    cluster.restart(2);
+    cluster.make_leader("S", 2);
+    cluster.kill(0);
+    let mut caller = cluster.caller(2);
+    wait_until("it counts alike", ELECTION, || {
+        let info = caller.attempt("$JS.API.STREAM.INFO.S", &[], r#"{"subjects_filter":">"}"#, Duration::from_secs(2));
+        info.is_some_and(|info| info["state"] == expected)
+    });
+    assert_delivers(&mut JsApi::new(cluster[2].requester()), "S", &json!({}), (1..=500).filter(|seq| *seq != 10));
+}
+
+#[test]
+fn a_channel_is_replayed_from_the_archive() {
+    let archive = Archive::directory();
+    let config = Config::new(&block(&archive, "1h"));
+    let mut server = streaming_on_files(2).args(&["-c", config.path()]).start();
+    let mut stan = Stan::connect(&server, "c");
+    (1..=100).for_each(|seq| stan.publish("orders", payload(seq)));
+    wait_until("most have moved", TIMEOUT, || metric(&server, "leat_tiering_archived_bytes") > 8 * KEPT);
+    server.restart_same_port();
+    stan.reconnect(&server);
+    let request = stan.wants("orders").at(Start::First);
+    let subscription = stan.subscribe(&request);
+    let all = stan.take_messages(&subscription, 100);
+    assert_eq!(sequences(&all), Vec::from_iter(1..=100));
+    assert!(all.iter().all(|message| message.data == payload(message.sequence).as_bytes()));
+}
+
+#[test]
+fn a_bucket_of_keys_is_left_out_and_the_log_says_so() {
+    let archive = Archive::directory();
+    let origin = Origin::tiered(&archive, &json!({"max_msgs_per_subject": 1}));
+    origin.server.await_stderr("local_age and local_bytes have no effect on '$G > S'");
+}
