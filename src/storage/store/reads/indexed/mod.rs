@@ -177,9 +177,14 @@ impl IndexReader<'_> {
     /// Reads those of these parts, which are ascending, that are not under way.
     fn read_parts<T>(&mut self, index: Index, parts: &[Part], kind: &PartKind, waiter: Option<Wake>) -> Indexed<T> {
         let Some(slot) = self.log.slot_of(index.segment) else { return Indexed::Unknown };
+        let unwritten = self.indexes.upkeep.unwritten(index.segment);
+        // A small cache would drop those parts before the next turn, again and again until the disk has taken the index.
+        if unwritten.is_some() && !self.cache.is_roomy() {
+            return Indexed::Unknown;
+        }
         let is_new = |part: &Part| self.indexes.wait_for(index.segment, Awaited::Part(*part), waiter);
         let wanted: Vec<Part> = parts.iter().copied().filter(is_new).collect();
-        if let Some(content) = self.indexes.upkeep.unwritten(index.segment) {
+        if let Some(content) = unwritten {
             self.parts_read(index, 0, &wanted, kind, &content);
             (self.agenda.has_found, self.agenda.needs_turn) = (true, true);
             return Indexed::Wait;
