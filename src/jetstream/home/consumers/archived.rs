@@ -9,7 +9,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::jetstream::api::archive::{ArchivedConsumer, ConsumerState, Held, Place};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
-use crate::jetstream::api::config::stream::RetentionPolicy;
+use crate::jetstream::api::config::stream::{ConsumerLimits, RetentionPolicy, StreamConfig};
 use crate::jetstream::api::errors;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::Context;
@@ -224,7 +224,9 @@ impl ConsumerHandler<'_> {
             num_replicas: config.num_replicas.min(entry.config.num_replicas),
             ..config
         };
-        let checked = config.checked(&entry.config, None, &ceilings(context.server, account, &entry.config), false);
+        // A stream's limits are for consumers that are made later. They would give an older one an inactive threshold.
+        let stream = StreamConfig { consumer_limits: ConsumerLimits::default(), ..StreamConfig::clone(&entry.config) };
+        let checked = config.checked(&stream, None, &ceilings(context.server, account, &entry.config), false);
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
         let created = archived.created.0.unwrap_or(context.now.time());
         let is_kept = archived.keep_ns > 0 && config.inactive_threshold > 0;
