@@ -158,12 +158,51 @@ fn accounts_stay_apart_and_two_stores_share_an_archive() {
 }
 
 #[test]
-fn an_origin_that_is_behind_its_mirror_gives_no_number_again_and_a_queue_names_its_time() {
+fn a_consumer_that_is_older_than_the_limits_of_its_stream_comes_back_without_them() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({}));
+    origin.api.create_consumer("S", "old", &json!({}));
+    let limits = json!({"inactive_threshold": 3_600_000_000_000_u64, "max_ack_pending": 1000});
+    origin.api.expect("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["S", "S.>"], "consumer_limits": limits}));
+    back_up(&origin.server);
+    let config = |of: &mut Origin| of.api.expect("CONSUMER.INFO.S.old", &Value::Null)["config"].take();
+    assert_eq!(config(&mut archive.restored("")), config(&mut origin));
+}
+
+fn terminate_next(api: &mut JsApi) {
+    api.0.send("PUB $JS.API.CONSUMER.MSG.NEXT.JOBS.worker _JS 1\r\n1\r\n");
+    let reply = api.0.next_msg().reply.expect("a delivery");
+    api.0.publish(&reply, "+TERM");
+}
+
+#[test]
+fn an_account_whose_dead_letters_have_used_up_its_overdraft_comes_back_under_the_same_limit() {
+    let archive = Archive::directory();
+    let text = "jetstream { store_dir: store }\nsystem_account: SYS\nno_auth_user: a
+        accounts { SYS { users: [{user: SYS, password: x}] }, A { jetstream: {max_file: 100000}, users: [{user: a}] } }";
+    let mut origin = Origin::start_with(&(text.to_owned() + &archive.block("")));
+    origin.create("FAILED", &json!({"metadata": {"leat.dead_letters": "true"}}));
+    origin.create("JOBS", &json!({}));
+    origin.api.create_consumer("JOBS", "worker", &json!({"metadata": {"leat.dead_letter": "FAILED"}}));
+    origin.fill("JOBS", 9, 10_000);
+    for count in 1..=2 {
+        terminate_next(&mut origin.api);
+        wait_until("the letter is stored", TIMEOUT, || origin.api.messages("FAILED") == count);
+    }
+    back_up(&origin.server);
+    let mut target = Origin::start_with(text);
+    archive.run(&format!("restore --server {}", target.server.url()), 0);
+    assert_eq!(["JOBS", "FAILED"].map(|name| target.api.messages(name)), [9, 2]);
+}
+
+/// `M` mirrors `O`, and `JOBS` has dead letters in `FAILED`. The latest points of `O` and `FAILED` are one round older than the others.
+fn archive_with_uneven_points(max_jobs: i64) -> Archive {
     let archive = Archive::directory();
     let mut origin = Origin::start(&archive, "");
     origin.create("O", &json!({}));
     origin.api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}}));
-    origin.create("JOBS", &json!({"retention": "workqueue"}));
+    origin.create("JOBS", &json!({"retention": "workqueue", "max_msgs": max_jobs}));
     origin.api.create_consumer("JOBS", "worker", &json!({"metadata": {"leat.dead_letter": "FAILED"}}));
     ["O", "JOBS"].into_iter().for_each(|name| origin.api.store(name, 1));
     back_up(&origin.server);
@@ -171,12 +210,11 @@ fn an_origin_that_is_behind_its_mirror_gives_no_number_again_and_a_queue_names_i
     back_up(&origin.server);
     let first = archive.objects("points");
     origin.api.store("O", 4);
-    origin.api.0.send("PUB $JS.API.CONSUMER.MSG.NEXT.JOBS.worker _JS 1\r\n1\r\n");
-    let reply = origin.api.0.next_msg().reply.unwrap();
-    origin.api.0.publish(&reply, "+TERM");
+    terminate_next(&mut origin.api);
     wait_until("all has moved", TIMEOUT, || origin.api.messages("M") == 5 && origin.api.messages("JOBS") == 0);
+    origin.api.store("JOBS", 1);
+    origin.restart();
     back_up(&origin.server);
-    // The server of these two has not come to its second round.
     for path in archive.objects("points").into_iter().filter(|path| !first.contains(path)) {
         let is_of =
             |name| path.to_string_lossy().contains(&HEXLOWER.encode(&Sha256::digest(format!("{name} $G"))[..16]));
@@ -184,11 +222,27 @@ fn an_origin_that_is_behind_its_mirror_gives_no_number_again_and_a_queue_names_i
             std::fs::remove_file(path).unwrap();
         }
     }
+    archive
+}
+
+#[test]
+fn an_origin_gives_no_number_again_and_a_queue_gets_back_what_its_target_lacks() {
+    let archive = archive_with_uneven_points(-1);
+    let mut target = Origin::start_with("jetstream { store_dir: store }");
+    let said = archive.run(&format!("restore --server {}", target.server.url()), 0);
+    assert!(said.contains("its consumers are set back"), "{said}");
+    target.api.store("O", 1);
+    wait_until("the mirror goes on", TIMEOUT, || target.api.messages("M") == 6);
+    assert_eq!([(); 2].map(|()| fetch(&mut target.api, "JOBS", "worker", true)), [1, 2]);
+}
+
+#[test]
+fn a_queue_without_room_for_what_its_target_lacks_names_the_time_that_has_it() {
+    let archive = archive_with_uneven_points(1);
     let mut target = Origin::start_with("jetstream { store_dir: store }");
     let line = format!("restore --server {}", target.server.url());
     let said = archive.run(&line, 0);
-    target.api.store("O", 1);
-    wait_until("the mirror goes on", TIMEOUT, || target.api.messages("M") == 6);
+    assert_eq!(target.api.stream_state("JOBS")["first_seq"], 2);
     let time = said.split_once("is in neither, and --at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
     target.api.expect("STREAM.DELETE.JOBS", &Value::Null);
     archive.run(&format!("{line} --stream JOBS --at {time} --without-consumers"), 0);

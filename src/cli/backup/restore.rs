@@ -15,7 +15,7 @@ use crate::backup::archive::Archive;
 use crate::backup::catalog::{Catalog, Choice, Found};
 use crate::backup::names::Protocol;
 use crate::cli::remote::client::Client;
-use crate::cli::remote::error::{Result, retry};
+use crate::cli::remote::error::{Cause, Result, retry};
 use crate::cli::remote::login::{Endpoint, Files, Login};
 use crate::cli::remote::{self, printable};
 use crate::cli::store_tool::OfflineStore;
@@ -54,7 +54,11 @@ async fn into_server(login: &Login, archive: &Rc<Archive>, mut choice: Choice, s
 }
 
 async fn account_of(client: &Client) -> Result<String> {
-    let answer = retry(async |limit| client.request("$SYS.REQ.USER.INFO", "", b"", limit).await).await?;
+    let ask = async |limit| match client.request("$SYS.REQ.USER.INFO", "", b"", limit).await {
+        Err(error) if error.cause == Cause::NoResponders => Err("the server has no system account to ask".into()),
+        outcome => outcome,
+    };
+    let answer = retry(ask).await?;
     let info: Value = serde_json::from_slice(&answer.payload).unwrap_or_default();
     Ok(info["data"]["account"].as_str().ok_or("the server does not say which it is")?.to_owned())
 }

@@ -36,12 +36,13 @@ impl Home {
         let mut records = entry.config.is_session_store().then(|| self.mqtt.notes.freeze(&context.store, of));
         let records = std::iter::from_fn(move || records.as_mut()?.pop().map(|(key, value)| note_item(key, value)));
         let positions = entry.intake.sourcers.positions(context.draft(of).last_seq());
+        let targets = self.consumers.queues.movers.details.ties(&context.store, of);
         const PLAIN: &str = "plain strings and numbers always serialise";
         Some(Description {
             created: entry.shown_created(),
             config: serde_json::to_vec(&self.archived_config(context, of)).expect(PLAIN),
             positions: serde_json::to_vec(&positions).expect(PLAIN),
-            ties: entry.intake.sourcers.ties().chain(self.consumers.ties(context.store.consumers(of))).collect(),
+            ties: entry.intake.sourcers.ties().chain(targets).collect(),
             items: Box::new(consumers.chain(records.flatten())),
         })
     }

@@ -33,6 +33,9 @@ pub(crate) struct Tie {
     /// It has copied that message. Otherwise it has put a dead letter there.
     #[prost(bool, tag = 3)]
     pub(crate) is_origin: bool,
+    /// When that was, if it may be long ago.
+    #[prost(int64, optional, tag = 4)]
+    pub(crate) time: Option<Time>,
 }
 
 /// A consumer, or a record of MQTT. The protocol says what it is by the `name`.

@@ -23,7 +23,6 @@ use crate::jetstream::home::{Context, Timer, Timers};
 use crate::shard::service::{Interest, Letter, Purpose, ServiceMessage, Subscription};
 use crate::storage::consumer::{Consumer, DeadLetter};
 use crate::storage::log::{Message, Pending};
-use crate::storage::shared::Tie;
 use crate::storage::store::{ConsumerKey, Got, ReadError, Store};
 use crate::storage::stream::RefusalReason;
 use crate::wire::dead_letters as wire;
@@ -79,8 +78,6 @@ struct Mover {
     due: Option<Tick>,
     failure: Option<Failure>,
     stored: u64,
-    /// The highest number that one of those has in the target.
-    last_copy: u64,
 }
 
 /// The last one, while [`Attempts::is_failing`].
@@ -110,6 +107,8 @@ struct Answer {
     stream: String,
     #[serde(default)]
     seq: u64,
+    #[serde(default)]
+    duplicate: bool,
     error: Option<AnswerError>,
 }
 
@@ -182,7 +181,6 @@ impl Movers {
             due: None,
             failure: None,
             stored: 0,
-            last_copy: 0,
         };
         self.all.insert(key, mover);
     }
@@ -223,21 +221,6 @@ impl Consumers {
         }
     }
 
-    /// The targets to which the consumers of a stream have given letters since they were opened here.
-    pub(in crate::jetstream::home) fn ties(
-        &self,
-        keys: impl Iterator<Item = ConsumerKey>,
-    ) -> impl Iterator<Item = Tie> {
-        keys.filter_map(|key| {
-            let seq = self.queues.movers.all.get(&key)?.last_copy;
-            Some(Tie {
-                stream: self.queues.settings.get(&key)?.dead_letter.as_ref()?.to_string(),
-                seq,
-                is_origin: false,
-            })
-        })
-    }
-
     /// A target has answered.
     pub(in crate::jetstream::home) fn dead_letter_answered(
         &mut self,
@@ -255,13 +238,16 @@ impl Consumers {
         // Without a system account, clients see the reply subjects of letters, and can have acknowledgements sent there.
         let is_of_target =
             mail.source.purpose_in_cluster() == Some(Purpose::Request) || work.context.server.system_account.is_some();
-        let Some(Answer { seq: copy, error, .. }) = answer.filter(|it| is_of_target || it.error.is_some()) else {
+        let Some(Answer { seq: copy, duplicate, error, .. }) = answer.filter(|it| is_of_target || it.error.is_some())
+        else {
             return;
         };
-        work.mover.last_copy = work.mover.last_copy.max(copy);
         let awaited = work.mover.unanswered.remove(&seq).map(|bytes| Attempt { bytes, seq });
         match (error, awaited) {
-            (None, _) => work.stored(seq),
+            (None, _) => {
+                work.details.note_copy(work.context, key.stream, work.target, copy, duplicate);
+                work.stored(seq);
+            }
             (Some(AnswerError { description }), Some(attempt)) => {
                 let is_own = description == refusal_of(RefusalReason::MaxPerSubject).description;
                 work.mover.attempts.refuse(attempt);

@@ -85,7 +85,10 @@ impl Writer<'_> {
         {
             let (quota, counted) = match origin {
                 Origin::DeadLetter => (quota.with_overdraft(), &[][..]),
-                // What an account had must come back.
+                // What an account had must come back, with the letter that went beyond the overdraft.
+                Origin::Archive if entry.config.takes_dead_letters(&context.server.policies, &entry.account_name) => {
+                    (quota.with_overdraft(), &[][..])
+                }
                 Origin::Archive => (quota.with_overdraft(), all),
                 _ => (quota, all),
             };

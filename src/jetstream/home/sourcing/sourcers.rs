@@ -297,7 +297,7 @@ impl Sourcers {
     /// How far it has copied the origins in its own account.
     pub(in crate::jetstream::home) fn ties(&self) -> impl Iterator<Item = Tie> {
         let copiers = self.keys.iter().map(|key| &self.by_key[key].copier).filter(|it| it.origin().external.is_none());
-        copiers.map(|it| Tie { stream: it.origin().name.clone(), seq: it.position().last, is_origin: true })
+        copiers.map(|it| Tie { stream: it.origin().name.clone(), seq: it.position().last, is_origin: true, time: None })
     }
 
     fn retire(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, key: u64, after: Pending) {
