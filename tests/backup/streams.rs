@@ -219,7 +219,7 @@ fn archive_with_uneven_points(max_jobs: i64) -> Archive {
         let is_of =
             |name| path.to_string_lossy().contains(&HEXLOWER.encode(&Sha256::digest(format!("{name} $G"))[..16]));
         if is_of("O") || is_of("FAILED") {
-            std::fs::remove_file(path).unwrap();
+            std::fs::remove_file(path).expect("a file");
         }
     }
     archive

@@ -13,7 +13,7 @@ use crate::streaming::wire::Start;
 use crate::support::cluster::{Cluster, ELECTION, Snapshot};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::{Server, TIMEOUT, wait_until};
+use crate::support::{Server, TIMEOUT, run, wait_until};
 
 const KEPT: u64 = 100_000;
 const BYTES: usize = 10_000;
@@ -138,6 +138,73 @@ fn limits_purges_and_erasures_count_exactly_and_free_the_archive() {
     wait_until("all are deleted", TIMEOUT, || archive.objects("data").is_empty());
 }
 
+fn await_doubt(server: &Server) {
+    wait_until("it is told", TIMEOUT, || {
+        server.get_json("/healthz")["warnings"].to_string().contains("the right one?")
+    });
+}
+
+#[test]
+fn nothing_moves_to_an_empty_archive_in_the_place_of_the_right_one() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({}));
+    origin.grow(100);
+    await_archived(&origin.server);
+    origin.server.kill();
+    assert_eq!(run(&["store", "verify", &origin.server.dir().join("store").to_string_lossy()]).code, Some(0));
+    let (place, away) = (archive.dir.path(), origin.config.dir.path().join("away"));
+    fs::rename(place, &away).and_then(|()| fs::create_dir(place)).unwrap();
+    origin.restart();
+    origin.create("NEW", &json!({}));
+    origin.fill("NEW", 20, BYTES);
+    origin.grow(100);
+    await_doubt(&origin.server);
+
+    let config =
+        json!({"name": "c", "filter_subject": "S.1", "deliver_policy": "by_start_sequence", "opt_start_seq": 40});
+    let request = json!({"stream_name": "S", "config": config}).to_string();
+    origin.api.0.send(format!("PUB $JS.API.CONSUMER.CREATE.S.c elsewhere {}\r\n{request}\r\n", request.len()));
+    wait_until("it is listed", TIMEOUT, || origin.api.expect("CONSUMER.LIST.S", &json!({}))["total"] == 1);
+    // This fails unless the directory is empty.
+    fs::rename(away, place).unwrap();
+    assert_delivers(&mut origin.api, "S", &json!({}), 1..=200);
+}
+
+#[test]
+fn a_stream_that_has_lost_all_objects_holds_up_no_other_and_goes_on_after_a_purge() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({}));
+    origin.grow(200);
+    await_archived(&origin.server);
+    let lost = archive.objects("data");
+    origin.create("OTHER", &json!({}));
+    origin.fill("OTHER", 50, BYTES);
+    wait_until("that has objects too", TIMEOUT, || {
+        archive.objects("data").iter().any(|it| it.parent() != lost[0].parent())
+    });
+    origin.server.kill();
+    fs::remove_dir_all(lost[0].parent().unwrap()).unwrap();
+    origin.restart();
+    for seq in (1..=150).rev() {
+        pull(&mut origin.api, "S", &json!({"deliver_policy": "by_start_sequence", "opt_start_seq": seq}), 1);
+    }
+    assert_eq!(origin.api.expect("STREAM.MSG.GET.OTHER", &json!({"seq": 1}))["message"]["seq"], 1);
+    origin.api.expect("STREAM.PURGE.S", &json!({"seq": 200}));
+    wait_until("the bytes are counted anew", 2 * TIMEOUT, || origin.api.stream_state("S")["bytes"] == BYTES + 33);
+}
+
+#[test]
+fn a_restore_that_is_larger_than_the_store_waits_for_the_archive() {
+    let (backup, archive) = (Archive::directory(), Archive::directory());
+    let mut origin = Origin::start(&backup, "");
+    origin.create("S", &json!({}));
+    origin.grow(700);
+    back_up(&origin.server);
+    let mut target = Origin::start_with(&text(&archive, "1h").replace("interval: 100ms", "interval: 1s"));
+    backup.run(&format!("restore --server {}", target.server.url()), 0);
+    assert_delivers(&mut target.api, "S", &json!({}), 1..=700);
+}
+
 #[test]
 fn without_the_archive_publishers_go_on_and_readers_wait() {
     let archive = Archive::directory();
@@ -160,9 +227,7 @@ fn without_the_archive_publishers_go_on_and_readers_wait() {
     let only_reading =
         format!("jetstream {{ store_dir: store }}\nleat {{ tiering {{ url: {place:?}, interval: 100ms }} }}");
     origin.config.reload(&origin.server, &only_reading);
-    wait_until("it is told", TIMEOUT, || {
-        origin.server.get_json("/healthz")["warnings"].to_string().contains("the right one?")
-    });
+    await_doubt(&origin.server);
     assert_eq!(metric(&origin.server, "leat_tiering_failing"), 1);
     reader.0.expect_nothing();
     fs::rename(away, place).unwrap();

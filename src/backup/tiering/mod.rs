@@ -9,6 +9,7 @@
 //!     points/TIME-0.deleted                  empty: the stream was gone at that time
 //! ```
 
+mod anchor;
 mod garbage;
 mod mover;
 mod objects;
@@ -41,7 +42,7 @@ pub(crate) enum TierTask {
         prefers_successor: bool,
         answer: Answer<Option<(Plan, Hold)>>,
     },
-    Commit(Place, TierFolder, Box<Plan>, Answer<()>),
+    Commit(Place, TierFolder, Box<Plan>, Answer<bool>),
     Objects(Place, Answer<Objects>),
     /// The place is that of the log.
     ReadEnded(Place, u64, Result<Vec<ArchivedRun>, ArchiveFault>),

@@ -1,6 +1,6 @@
 //! Surveys the streams once in each interval, gives those that are due their steps in turn, and serves reads beside that.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use super::objects::{Packer, Vault};
 use super::reads::Indexes;
-use super::{Led, ReadSender, Surveyed, TierTask, garbage};
+use super::{Led, ReadSender, Surveyed, TierTask, anchor, garbage};
 use crate::backup::export::{Place, Slice, Task, ask, read_message};
 use crate::backup::names::{Folder, Source};
 use crate::backup::sweeps::Sweeps;
@@ -36,6 +36,8 @@ struct Mover<'a> {
     shared: &'a Shared,
     policies: Arc<Policies>,
     streams: HashMap<Key, Tracked>,
+    /// Those in which a stream of this server has had objects, whether it is led here or not.
+    used_sources: HashSet<Source>,
     queue: VecDeque<Key>,
     steps: JoinSet<(Key, Result<Done>)>,
     sweeps: Sweeps,
@@ -60,16 +62,20 @@ struct Tracked {
 /// What a step has done.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Done {
-    Nothing,
+    /// What is due from now on can wait for the next survey.
+    All,
     Object,
-    Garbage { has_objected: bool },
+    Garbage {
+        has_objected: bool,
+    },
 }
 
 /// Never returns. Dropping it ends all work.
 pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: Arc<Policies>, interval: Duration) {
-    let (context, (streams, queue, steps, sweeps)) = (Rc::new(context), Default::default());
+    let (context, (streams, used_sources, queue, steps, sweeps)) = (Rc::new(context), Default::default());
+    let (survey_failure, read_failure) = (None, None);
     let mut mover =
-        Mover { context, shared, policies, streams, queue, steps, sweeps, survey_failure: None, read_failure: None };
+        Mover { context, shared, policies, streams, used_sources, queue, steps, sweeps, survey_failure, read_failure };
     let ((sender, mut asked), mut reads, indexes) =
         (mpsc::unbounded_channel(), JoinSet::new(), Rc::new(Indexes::default()));
     let (context, mut next_survey) = (mover.context.clone(), Instant::now());
@@ -120,6 +126,8 @@ impl Mover<'_> {
             }
         }
         self.sweeps.begin(&self.context, sources, &here.iter().collect::<Vec<_>>());
+        let own = all.iter().filter_map(|(_, surveyed, _)| Folder::of_tier(surveyed.folder.as_deref()?));
+        self.used_sources = own.map(|folder| folder.source).collect();
         self.take_streams(all);
         Ok(())
     }
@@ -168,7 +176,8 @@ impl Mover<'_> {
 
     fn begin_step(&mut self, key: Key) {
         let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
-        let (context, folder, keep) = (self.context.clone(), tracked.folder.clone(), tracked.led.keep);
+        let (context, keep) = (self.context.clone(), tracked.led.keep);
+        let first = tracked.folder.clone().map(|folder| (!self.used_sources.contains(&folder.source), folder));
         tracked.steps += 1;
         let is_even = tracked.steps.is_multiple_of(2);
         // Garbage that cannot be collected must not keep messages from moving.
@@ -183,7 +192,7 @@ impl Mover<'_> {
                     has_objected: garbage::collect(&context.archive, &objects, context.retention_ns).await?,
                 })
             };
-            (key, if collects { collect.await } else { write(&context, key, folder, keep, prefers_successor).await })
+            (key, if collects { collect.await } else { write(&context, key, first, keep, prefers_successor).await })
         });
     }
 
@@ -202,7 +211,7 @@ impl Mover<'_> {
                 );
             }
         }
-        tracked.led.is_due &= outcome != Ok(Done::Nothing);
+        tracked.led.is_due &= outcome != Ok(Done::All);
         tracked.is_busy = outcome.is_ok() && tracked.led.is_due;
         self.queue.extend(tracked.is_busy.then_some(key));
     }
@@ -238,27 +247,31 @@ fn first_folder<'a>(mut sources: impl Iterator<Item = &'a Source>, surveyed: &Su
     ))
 }
 
-/// Writes the next object of a stream, if it has one to write.
+/// Writes the next object of a stream, if it has one to write. `first` is where its first one goes, and whether that source is new.
 async fn write(
     context: &Context,
     (shard, place): Key,
-    first: Option<Folder>,
+    first: Option<(bool, Folder)>,
     keep: Keep,
     prefers_successor: bool,
 ) -> Result<Done> {
     let (shards, random) = (&*context.shards, fastrand::u64(..));
     let task = |answer| Task::Tier(TierTask::Plan { place, keep, random, prefers_successor, answer });
-    let Some((mut plan, hold)) = ask(shards, shard, task).await? else { return Ok(Done::Nothing) };
+    let Some((mut plan, hold)) = ask(shards, shard, task).await? else { return Ok(Done::All) };
     let folder = match (plan.folder.take(), first) {
         (Some(folder), _) => folder,
-        (None, Some(first)) => {
+        (None, Some((is_new, first))) => {
+            if is_new {
+                anchor::create(&context.archive, &first.source).await?;
+            }
             let mut key = vec![0; 32];
             getrandom::fill(&mut key).map_err(|error| Error::Failed(format!("no randomness: {error}")))?;
             TierFolder { path: first.to_string(), key }
         }
-        (None, None) => return Ok(Done::Nothing),
+        (None, None) => return Ok(Done::All),
     };
     let vault = Vault::of(&folder)?;
+    anchor::require(&context.archive, &vault.folder.source).await?;
     let (mut packer, mut rest) = (Packer::new(&vault, &plan.object), Some(hold));
     'packing: while let Some(hold) = rest.take() {
         let Slice { hold, messages, is_last } =
@@ -274,10 +287,11 @@ async fn write(
         rest = (!is_last).then_some(hold);
     }
     if plan.is_void() {
-        return Ok(Done::Nothing);
+        return Ok(Done::All);
     }
-    context.archive.prepare(&vault.folder.source).await?;
     context.archive.put_sealed(&vault.path_of(&plan.object), packer.finish(&mut plan.object)?).await?;
-    ask(shards, shard, |answer| Task::Tier(TierTask::Commit(place, folder, Box::new(plan), answer))).await?;
-    Ok(Done::Object)
+    let is_small = plan.is_small();
+    let is_taken =
+        ask(shards, shard, |answer| Task::Tier(TierTask::Commit(place, folder, Box::new(plan), answer))).await?;
+    Ok(if is_taken && !is_small { Done::Object } else { Done::All })
 }

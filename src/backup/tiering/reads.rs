@@ -10,6 +10,7 @@ use tokio::sync::OnceCell;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::TierTask;
+use super::anchor;
 use super::objects::{Index, Vault};
 use crate::backup::archive::Archive;
 use crate::backup::export::{Place, Shards, Task};
@@ -109,9 +110,7 @@ impl Reading {
         let (path, index) = (vault.path_of(object), indexes.of(object));
         let damaged = || Error::Damaged(path.clone());
         let part = async |range| match archive.part(&path, range).await {
-            Err(Error::Missing(_)) if archive.data_names(&vault.folder).await?.is_empty() => {
-                Err(Error::Failed(format!("the archive has nothing in {}: is it the right one?", vault.folder)))
-            }
+            Err(error @ Error::Missing(_)) => anchor::require(archive, &vault.folder.source).await.and(Err(error)),
             outcome => outcome,
         };
         let read_index =

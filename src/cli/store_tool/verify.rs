@@ -295,7 +295,7 @@ impl Audit {
             let Some(stream) = reading.store.stream(of).filter(|stream| !stream.config().is_memory()) else {
                 continue;
             };
-            let (mut from, mut seqs) = (stream.first_seq(), Vec::new());
+            let (mut from, mut seqs) = (stream.first_seq().max(stream.archived_upto() + 1), Vec::new());
             let seen = self.seen.get(&of);
             while let Lookup::Found { seq, .. } = stream.next(from) {
                 if !seen.is_some_and(|seen| seen.contains(seq)) {

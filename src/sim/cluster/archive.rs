@@ -127,7 +127,7 @@ impl Mover {
                     }
                     let is_answered = !is_away && (*is_calm || rng.u8(..10) > 0);
                     archive.commits +=
-                        u64::from(is_answered && store.tiering().commit(clock, of, folder, &plan).is_ok());
+                        u64::from(is_answered && store.tiering().commit(clock, of, folder, &plan) == Ok(true));
                     store
                         .stream(of)
                         .and_then(|stream| stream.tier())

@@ -75,6 +75,11 @@ impl Plan {
         true
     }
 
+    /// Whether it has found so little to move that the stream is not behind.
+    pub(crate) fn is_small(&self) -> bool {
+        self.excess.is_some() && self.object.plain_bytes < OBJECT_BYTES / 32 && self.object.count < ENTRIES_MAX as u64
+    }
+
     /// Whether it has found nothing to move.
     pub(crate) fn is_void(&self) -> bool {
         self.excess.is_some() && self.object.count == 0
@@ -131,6 +136,11 @@ impl StreamSlot {
 impl Store {
     pub(crate) fn tiering(&mut self) -> Tiering<'_> {
         Tiering(self)
+    }
+
+    /// Whether a read of a stream's archive is slow, or has failed.
+    pub(crate) fn awaits_archive(&self, of: StreamId) -> bool {
+        self.reads.archive.holds_up(of)
     }
 
     /// Whether objects are being written as fast as they can be. Whoever brings old messages should wait then.
@@ -194,32 +204,32 @@ impl Tiering<'_> {
         )
     }
 
-    /// Decides on an object that is in the archive for good.
+    /// Decides on an object that is in the archive for good. `Ok(false)` if it is garbage, since the leader has changed.
     ///
     /// # Errors
-    /// Why it is garbage instead.
+    /// Why it is garbage otherwise.
     pub(crate) fn commit(
         &mut self,
         now: &Clock,
         of: StreamId,
         folder: TierFolder,
         plan: &Plan,
-    ) -> Result<(), &'static str> {
-        const OUTDATED: &str = "its leader has changed";
-        let (term, mut object, store) = (self.slot(of).ok_or(OUTDATED)?.term(), plan.object, &mut *self.0);
+    ) -> Result<bool, &'static str> {
+        let Some(term) = self.slot(of).map(StreamSlot::term) else { return Ok(false) };
+        let (mut object, store) = (plan.object, &mut *self.0);
         let upload =
             store.streams.uploads.get_mut(&of).filter(|it| (it.random, it.term) == (Some(object.random), term));
-        let upload = upload.ok_or(OUTDATED)?;
+        let Some(upload) = upload else { return Ok(false) };
         (upload.random, object.is_tainted) = (None, upload.is_tainted);
         if plan.excess.is_some() {
             upload.behind_until = (object.plain_bytes >= OBJECT_BYTES).then(|| now.tick() + BEHIND_NS);
         }
-        let (stream, draft, mut recorder) = store.writer().decide(now, of).ok_or(OUTDATED)?;
+        let Some((stream, draft, mut recorder)) = store.writer().decide(now, of) else { return Ok(false) };
         let decided = draft.on(stream).archive(Arc::new(Archived { folder, object }), RECORD_BYTES, &mut recorder);
         decided.map_err(|_| "the disk is full")?;
         store.log.expect_growth(RECORD_BYTES);
         store.writer().decided(of, &[]);
-        Ok(())
+        Ok(true)
     }
 
     /// What readers want of the archive. Each is answered with [`Reader::archive_read_ended`](super::reads::Reader::archive_read_ended).

@@ -915,7 +915,7 @@ impl ConsumerHandler<'_> {
     pub(super) fn consumer_list(&mut self, context: &mut Context<'_>, requester: Requester, of: StreamId, offset: i64) {
         let (page, listed) = self.consumers.page(self.streams, of, offset, CONSUMERS_PER_PAGE);
         let keys = Vec::from_iter(listed.into_iter().map(|(_, key)| key));
-        if keys.iter().any(|key| !context.store.is_counted(*key)) {
+        if keys.iter().any(|key| !context.store.is_counted(*key)) && !context.store.awaits_archive(of) {
             return self.agenda.tasks.push(Task::ConsumerList(requester, of, offset));
         }
         let entries = keys.iter().filter_map(|key| Some((*key, self.consumers.entries.get(key)?)));

@@ -124,10 +124,14 @@ impl Home {
         if context.server.accounts.with_streams(&self.streams[of].account_name).is_none() {
             return self.restores.give_up(context, &mut self.agenda.answers, of, "the account has no JetStream");
         }
+        let keep =
+            context.server.policies.keep_of_stream(&self.streams[of].account_name, &self.streams[of].config.name);
+        let is_tiered = !keep.is_all() && self.suits_tiering(of);
         let Self { restores, publishing, streams, agenda, positions, schedule_notes, mqtt, .. } = self;
         let mut writer = Writer { publishing, streams, agenda, positions, schedule_notes };
-        let progress = restores
-            .store(context, of, &mut |context, change| writer.restore_change(context, &mut mqtt.notes, of, change));
+        let progress = restores.store(context, of, is_tiered, &mut |context, change| {
+            writer.restore_change(context, &mut mqtt.notes, of, change)
+        });
         match progress {
             Progress::Interrupted => {
                 context.store.wake_stream(of);

@@ -32,6 +32,8 @@ const CHUNKS_MAX: usize = 64 << 10;
 const TIMEOUT_NS: i64 = 5_000_000_000;
 /// How long the disk may refuse messages, while cleaning may make room, and how often they are tried meanwhile.
 const FULL_TIMEOUT_NS: i64 = 2_000_000_000;
+/// The same for a stream whose old messages move to an archive, which makes room.
+const TIERED_FULL_TIMEOUT_NS: i64 = 100_000_000_000;
 const FULL_RETRY_NS: i64 = 5_000_000;
 
 /// The end of the data is answered as the creation of a stream is.
@@ -152,7 +154,13 @@ impl Restores {
     }
 
     /// Stores what has come, as far as there is room.
-    pub(super) fn store(&mut self, context: &mut Context<'_>, of: StreamId, apply: &mut Apply<'_>) -> Progress {
+    pub(super) fn store(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        is_tiered: bool,
+        apply: &mut Apply<'_>,
+    ) -> Progress {
         if context.store.is_archive_behind(context.now, of) {
             // The stream may be larger than the disk.
             self.under_way(of).heard_at = context.now.tick();
@@ -161,12 +169,14 @@ impl Restores {
         let taken = self.under_way(of).take_entries(context, apply);
         let held: usize = self.0.values().flat_map(|restore| &restore.data).map(Unpacker::held_bytes).sum();
         let (restore, now) = (self.under_way(of), context.now.tick());
+        let timeout = if is_tiered { TIERED_FULL_TIMEOUT_NS } else { FULL_TIMEOUT_NS };
         match taken {
             Err(Halt::Failed(why)) => restore.fail(&why),
             _ if held > HELD_BYTES_MAX => restore.fail("the restores under way need too much memory"),
             Ok(()) => return Progress::Stored,
             Err(Halt::Later) => return Progress::Interrupted,
-            Err(Halt::Full) if now - *restore.full_since.get_or_insert(now) < FULL_TIMEOUT_NS => {
+            Err(Halt::Full) if now - *restore.full_since.get_or_insert(now) < timeout => {
+                restore.heard_at = now;
                 return Progress::Full(now + FULL_RETRY_NS);
             }
             Err(Halt::Full) => restore.fail(&errors::INSUFFICIENT_RESOURCES.description),

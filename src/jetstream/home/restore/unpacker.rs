@@ -133,6 +133,7 @@ impl From<Rejection> for Halt {
     fn from(rejection: Rejection) -> Self {
         match rejection {
             Rejection::Later => Self::Later,
+            Rejection::Quota(error) if error == errors::INSUFFICIENT_RESOURCES => Self::Full,
             Rejection::Quota(error) => error.into(),
             Rejection::Refused { why: RefusalReason::Full, .. } => Self::Full,
             Rejection::Refused { why: RefusalReason::LastSeq { .. }, .. } => "messages are not in order".into(),

@@ -24,6 +24,8 @@ const LEAD_READS: u64 = 8;
 /// Nothing is read ahead while so many bytes are under way. Beyond so many requests, readers wait for the oldest.
 const AHEAD_BYTES_MAX: u64 = 64 << 20;
 const READS_MAX: usize = 128;
+/// The same of one stream. Only here do those count that have failed, so that its losses hold up no other.
+const STREAM_READS_MAX: usize = 64;
 const SCANS_MAX: usize = 64;
 /// Reports do not wait for a read that takes longer.
 const SLOW_NS: i64 = 1_000_000_000;
@@ -123,9 +125,19 @@ impl ArchiveReads {
         self.under_way.values_mut().find(|read| read.of == of && read.seqs.contains(&seq))
     }
 
-    fn has_room_ahead(&self) -> bool {
-        self.under_way.len() < READS_MAX / 2
-            && self.under_way.values().map(|it| it.bytes).sum::<u64>() < AHEAD_BYTES_MAX
+    fn running(&self) -> impl Iterator<Item = (&u64, &UnderWay)> + Clone {
+        self.under_way.iter().filter(|(_, read)| !matches!(read.state, State::Failed(..)))
+    }
+
+    /// The read that has to end before a stream may begin one, if only one of so many parts of the limits is for that.
+    fn obstacle(&self, of: StreamId, parts: usize) -> Option<u64> {
+        let (mut own, mut all) = (self.under_way.iter().filter(|(_, read)| read.of == of), self.running());
+        let of_stream = (own.clone().count() >= STREAM_READS_MAX / parts).then(|| own.next());
+        of_stream.or_else(|| (all.clone().count() >= READS_MAX / parts).then(|| all.next()))?.map(|(id, _)| *id)
+    }
+
+    fn has_room_ahead(&self, of: StreamId) -> bool {
+        self.obstacle(of, 2).is_none() && self.running().map(|(_, read)| read.bytes).sum::<u64>() < AHEAD_BYTES_MAX
     }
 
     pub(in crate::storage::store) fn take(&mut self, now: Tick) -> Vec<ArchiveRead> {
@@ -174,7 +186,8 @@ impl Reader<'_> {
         }
         let (reads, tier) =
             (&mut self.reads.archive, self.streams.existing(of).stream.tier().expect("it has an object"));
-        if reads.bringing(of, seq).is_none() && reads.under_way.len() < READS_MAX {
+        let obstacle = reads.obstacle(of, 1);
+        if reads.bringing(of, seq).is_none() && obstacle.is_none() {
             self.cache.misses += 1;
             let is_scan = pattern == Pattern::InOrder;
             let asked_upto = reads.ask(of, &tier.folder, object, seq, if is_scan { READ_BYTES_MIN } else { 0 });
@@ -186,7 +199,7 @@ impl Reader<'_> {
         }
         let (read, is_own) = match reads.bringing(of, seq) {
             Some(read) => (read, true),
-            None => (reads.under_way.values_mut().next().expect("there are too many"), false),
+            None => (obstacle.and_then(|id| reads.under_way.get_mut(&id)).expect("there are too many"), false),
         };
         if !read.waiters.contains(&waiter) {
             read.waiters.push(waiter);
@@ -209,7 +222,7 @@ impl Reader<'_> {
         let bytes = (scan.lead_bytes / LEAD_READS).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         for _ in 0..LEAD_READS {
             let is_due =
-                scan.asked_upto - scan.read_upto < object.numbers_in(scan.lead_bytes) && reads.has_room_ahead();
+                scan.asked_upto - scan.read_upto < object.numbers_in(scan.lead_bytes) && reads.has_room_ahead(of);
             let Some((seq, tier)) = stream.next_needed(scan.asked_upto + 1).zip(stream.tier()).filter(|_| is_due)
             else {
                 break;

@@ -199,7 +199,7 @@ impl Store {
         }
         let is_late = now.tick() >= *query.deadline.get_or_insert(now.tick() + EXACT_STATE_TIMEOUT_NS);
         let is_outrun = slot.draft.is_outrun() && !slot.doubtful.delays_state();
-        let gives_up = is_late && (is_outrun || slot.stream.archived_upto() > 0) || self.reads.archive.holds_up(of);
+        let gives_up = is_late && (is_outrun || slot.stream.archived_upto() > 0) || self.awaits_archive(of);
         let pending = slot.draft.pending();
         if !gives_up || !self.has_passed(of, &mut query.barrier, pending) {
             return Ok(None);
