@@ -663,6 +663,10 @@ impl Catalog {
         config.check_deliver_subjects(old, self.of_account(account))
     }
 
+    pub(super) fn config_of(&self, account: &str, name: &str) -> Option<&StreamConfig> {
+        self.accounts.get(account)?.by_name.get(name)
+    }
+
     /// A mirror that gives out the messages of a stream, which is not there itself.
     pub(super) fn mirror_of(&self, account: &str, origin: &str) -> Option<&str> {
         let streams = &self.accounts.get(account)?.by_name;

@@ -15,7 +15,14 @@ impl JetStream {
     ) -> Option<T> {
         let cluster = self.cluster.as_mut()?;
         let ShardEnv { now, logs, out } = env;
-        let mut context = MetaContext { now, server: &self.server, places: &self.places, log: &mut logs[0], out };
+        let mut context = MetaContext {
+            now,
+            server: &self.server,
+            places: &self.places,
+            catalog: self.catalog.as_ref(),
+            log: &mut logs[0],
+            out,
+        };
         Some(work(cluster, &mut context))
     }
 

@@ -1,5 +1,7 @@
 //! Devices on servers that are linked, with nats-server among them.
 
+use std::time::{Duration, Instant};
+
 use serde_json::json;
 
 use super::device::{Device, Hello, PUBACK, QOS1, RETAIN};
@@ -193,20 +195,25 @@ fn no_client_can_tell_a_server_that_there_is_no_store() {
     let mut device = publish_unacknowledged(cluster[0].mqtt_addr().port());
     let reply = service.next_msg().reply.expect("a request");
     service.publish(&reply, r#"{"config": {"name": "$MQTT"}}"#);
-    assert!(String::from_utf8_lossy(&service.fence()).contains("Permissions Violation for Publish"));
+    service.fence();
+    device.send(0xC0, b"");
+    device.expect(0xD0);
     [1, 2].into_iter().for_each(|number| cluster.resume(number));
     device.expect_ack(PUBACK, 1);
     assert!(Hello::persistent("s").connect(&cluster[1]).receive().ends_with(" a x"));
 }
 
 #[test]
-fn a_follower_that_denies_an_account_jetstream_leaves_the_verdict_to_the_meta_leader() {
-    let mut cluster = failover::start_with("stream_replicas: 2");
-    let follower = (cluster.await_meta_leader() + 1) % 3;
-    cluster.settings(follower).top = cluster.settings(follower).top.replace("jetstream: enabled,", "");
-    cluster.reload(follower);
-    Hello::clean("").connect(&cluster[follower]).publish(QOS1, "a", "x");
-    cluster.await_current(STREAM);
+fn a_new_store_waits_for_a_server_that_may_have_denied_it() {
+    let mut cluster = failover::start_with("stream_replicas: 1");
+    let leader = cluster.await_meta_leader();
+    let (denying, granting) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.settings(denying).top = cluster.settings(denying).top.replace("jetstream: enabled,", "");
+    cluster.reload(denying);
+    Hello::clean("").connect(&cluster[denying]).publish(QOS1, "a", "x");
+    let began = Instant::now();
+    Hello::persistent("s").connect(&cluster[granting]);
+    assert!(began.elapsed() >= Duration::from_secs(6));
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl Migration<'_> {
         }
         let restore = retry(async |limit| match self.target.find_stream(STREAM).await? {
             Some(_) => Err(IN_THE_WAY.into()),
-            None => Restore::begin(&self.target, STREAM, &stream::config(plan.replicas), limit).await,
+            None => Restore::begin(&self.target, STREAM, &stream::config(plan.replicas, false), limit).await,
         });
         let (restore, begun, (sender, frames)) = (restore.await?, Instant::now(), mpsc::channel(1));
         // Neither is dropped for the other's failure: a fence that is given up may still be set.

@@ -224,6 +224,8 @@ pub(super) struct MetaContext<'a> {
     pub(super) now: &'a Clock,
     pub(super) server: &'a Server,
     pub(super) places: &'a Places,
+    /// That of the streams without a cluster.
+    pub(super) catalog: Option<&'a Catalog>,
     /// Log 0.
     pub(super) log: &'a mut SharedLog,
     pub(super) out: &'a mut Outbox,

@@ -2,6 +2,7 @@
 //!
 //! A link acknowledges without storing when it hears that there is none. So the configuration of this server does not settle that:
 //! in a rolling change, or on an edge, the servers that have the stream may give the account the JetStream that this one denies it.
+//! And a new store is [delayed](stream::DELAY_MARK) if a link may have heard that, or a refusal to create it.
 
 use prost::Message as _;
 
@@ -27,39 +28,53 @@ pub(in crate::jetstream) fn listen_for_lookups(server: &Server, account: Account
 
 impl Cluster {
     /// Stays silent where it cannot tell. The link then waits, and asks again.
-    pub(super) fn answer_lookup(&self, context: &mut MetaContext<'_>, passed: Passed<'_>) {
+    pub(super) fn answer_lookup(&mut self, context: &mut MetaContext<'_>, passed: Passed<'_>) {
         let Ok(Question { account, replicas }) = Question::decode(passed.payload) else { return };
         let is_asked = passed.subject != lookup_subject(None) || self.answers_for_all(context);
         let (accounts, stream) = (&context.server.accounts, self.directory.find(&account, STREAM));
-        let granted = accounts.with_streams(&account);
+        let (granted, is_alone) = (accounts.with_streams(&account), self.membership.mode == Mode::Standalone);
         // A volume may be new or restored, and a store may be created while this server is cut off.
-        let knows_stores = self.membership.mode == Mode::Standalone || self.is_current(context.now, context.log);
+        let knows_stores = is_alone || self.is_current(context.now, context.log);
         let is_absent = knows_stores && stream.is_none_or(|stream| !self.may_be_served(stream));
         if !is_asked || granted.is_none() && !is_absent || passed.reply.is_empty() {
             return;
         }
-        let is_near = |id: &_| self.membership.cluster_of(*id) == self.membership.cluster_name;
-        let near = || self.directory.voters().into_iter().filter(is_near).count().clamp(1, REPLICAS_MAX) as u32;
-        let (replicas, knows_account) = (replicas.unwrap_or_else(near), accounts.number_of(&account).is_some());
-        // Other servers may get a store at any moment, and only the meta leader is sure to hear of that.
-        let granting = self.peers.hellos().filter(|(_, hello)| hello.accounts.contains(&account)).count() as u32;
-        if granted.is_none() && stream.is_none() && granting >= replicas && !self.answers_for_all(context) {
-            let (subject, payload_bytes) = (lookup_subject(None), passed.payload.len());
-            let question = Letter { reply: passed.reply, payload_bytes, ..Letter::request(passed.account, &subject) };
-            return context.out.post(&question, |out| out.extend_from_slice(passed.payload));
-        }
+        let config = match context.catalog.filter(|_| is_alone) {
+            Some(catalog) => catalog.config_of(&account, STREAM),
+            None => stream.map(|stream| &stream.config),
+        };
+        let lacks_store = knows_stores && config.is_none_or(|config| !config.is_session_store());
         let mut post = |letter: Letter<'_>, payload: &[u8]| {
             context.out.post(&Letter { payload_bytes: payload.len(), ..letter }, |out| out.extend_from_slice(payload));
         };
-        let verdict = Verdict { has_jetstream: granted.is_some(), replicas, knows_account };
+        let (may_get_one, now, any) = (lacks_store && !is_alone, context.now.tick(), lookup_subject(None));
+        let mut is_delayed = false;
+        if let Some(leader) = self.leader.as_mut().filter(|_| may_get_one) {
+            leader.store_attempts.retain(|_, at| now - *at < stream::DELAY_NS);
+            let grants =
+                |id| id == self.peers.me || self.peers.hello(id).is_some_and(|it| it.accounts.contains(&account));
+            is_delayed = leader.store_attempts.insert(account.clone(), now).is_some()
+                || !self.directory.members().all(|(id, _)| grants(*id));
+        } else if may_get_one {
+            // The meta leader has to hear of each denial, and it alone lets a store be created.
+            let reply = if granted.is_some() { passed.reply } else { UNHEARD };
+            if passed.subject != any {
+                post(Letter { reply, ..Letter::request(passed.account, &any) }, passed.payload);
+            }
+            if granted.is_some() {
+                return;
+            }
+        }
+        let is_near = |id: &_| self.membership.cluster_of(*id) == self.membership.cluster_name;
+        let near = || self.directory.voters().into_iter().filter(is_near).count().clamp(1, REPLICAS_MAX) as u32;
+        let (replicas, knows_account) = (replicas.unwrap_or_else(near), accounts.number_of(&account).is_some());
+        let verdict = Verdict { has_jetstream: granted.is_some(), replicas, knows_account, lacks_store, is_delayed };
         post(Letter::to(passed.account, passed.reply), &verdict.encode_to_vec());
         // The link asks for the same, and so hears of a refusal. But the API may be out of its reach.
-        if let Some(account) =
-            granted.filter(|_| stream.is_none() && knows_stores && self.membership.mode == Mode::Clustered)
-        {
+        if let Some(account) = granted.filter(|_| may_get_one && stream.is_none()) {
             let call = format!("$JS.API.STREAM.CREATE.{STREAM}");
             let request = Letter { reply: UNHEARD, ..Letter::request(account, call.as_bytes()) };
-            post(request, stream::config(replicas.into()).to_string().as_bytes());
+            post(request, stream::config(replicas.into(), is_delayed).to_string().as_bytes());
         }
     }
 

@@ -52,7 +52,7 @@ pub(crate) struct JetStream {
     /// The streams of the shard's logs, in their order.
     homes: Vec<Home>,
     /// On one shard. It decides while the server is standalone.
-    catalog: Option<Catalog>,
+    pub(super) catalog: Option<Catalog>,
     /// On the same shard.
     pub(super) cluster: Option<Cluster>,
     /// Begins the subjects of requests that name the server's domain.

@@ -444,7 +444,5 @@ pub(crate) fn may_be_reserved(subject: &[u8]) -> bool {
 
 /// Reply subjects that clients may not use: servers answer on them.
 pub(crate) fn is_reserved_reply(reply: &[u8]) -> bool {
-    [&b"_R_."[..], b"_GR_.", b"$GR.", b"$JS.ACK.", mqtt::link::PREFIX.as_bytes()]
-        .iter()
-        .any(|prefix| reply.starts_with(prefix))
+    [&b"_R_."[..], b"_GR_.", b"$GR.", b"$JS.ACK."].iter().any(|prefix| reply.starts_with(prefix))
 }

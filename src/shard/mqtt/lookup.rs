@@ -8,7 +8,7 @@
 //! | the configuration gives the account no way to any JetStream | until a reload | yes |
 //! | the servers that it leads to have said that they have none for this one | while they are connected | no |
 //! | JetStream's [`Verdict`] | [`ABSENCE_NS`] | yes |
-//! | JetStream has refused to create it | [`ABSENCE_NS`] | no |
+//! | the API refuses to create it, and a verdict says that there is none: clients can answer in the place of the API | [`ABSENCE_NS`] | no |
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -22,7 +22,7 @@ use crate::auth::AccountNo;
 use crate::config::listeners::mqtt::Keeper;
 use crate::shard::io::Io;
 use crate::wire::errors::CloseReason;
-use crate::wire::mqtt::link::{Question, STREAM, STREAM_MARK, Verdict, api_reply_subject, lookup_subject};
+use crate::wire::mqtt::link::{Question, STREAM, STREAM_MARK, Verdict, lookup_subject};
 use crate::wire::mqtt::{Reason, stream};
 
 const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
@@ -36,17 +36,18 @@ const UNAVAILABLE: u64 = 503;
 /// What a link keeps for its questions to JetStream.
 #[derive(Debug)]
 pub(super) struct Lookup {
-    /// In the reply subject of its requests to the API. Clients get to see that, and so it is not the id of the link.
+    /// In the inbox of its requests to the API. Clients get to see that, and so it is not the id of the link.
     id: u64,
     /// JetStream is not asked again before.
     next_at: u64,
-    /// Of a store that it creates, unless the configuration has a number.
-    replicas: u32,
+    /// The last one, and until when it holds.
+    verdict: Verdict,
+    holds_until: u64,
 }
 
 impl Lookup {
     pub(super) fn new(id: u64) -> Self {
-        Self { id, next_at: 0, replicas: 1 }
+        Self { id, next_at: 0, verdict: Verdict::default(), holds_until: 0 }
     }
 }
 
@@ -95,9 +96,6 @@ impl MqttHandler<'_> {
         link.lookup.next_at = now + LOOKUP_INTERVAL_NS;
         let (config, reply) = (&self.shard.config, link.subjects.verdicts(link.id));
         let (facts, has_jetstream) = (config.access.account(account), config.mqtt.keeper == Keeper::Itself);
-        if has_jetstream && facts.storage.is_some() {
-            return self.ask_api(io, account, "INFO", b"");
-        }
         let question = Question { account: facts.name.to_string(), replicas: config.mqtt.replicas.map(u32::from) };
         let subject = lookup_subject(has_jetstream.then_some(&config.info.server_id));
         let parts = Parts { subject: &subject, reply: &reply, headers: b"", payload: &question.encode_to_vec() };
@@ -105,15 +103,16 @@ impl MqttHandler<'_> {
     }
 
     pub(super) fn take_verdict<I: Io>(&mut self, io: &mut I, account: AccountNo, bytes: &[u8]) {
+        let now = self.shard.local.now;
         let (link, access) = (self.shard.local.mqtt.link(account), &self.shard.config.access);
         let Some(verdict) = Verdict::decode(bytes).ok().filter(|_| link.clock.waits_since.is_some()) else { return };
         let facts = access.account(account);
         let is_early = !verdict.knows_account && facts.storage.is_some() && access.token(&facts.name).is_some();
         if verdict.has_jetstream {
-            link.lookup.replicas = verdict.replicas;
+            (link.lookup.verdict, link.lookup.holds_until) = (verdict, now + ABSENCE_NS);
             self.ask_api(io, account, "INFO", b"");
         } else if !is_early {
-            self.give_up_store(account, self.shard.local.now + ABSENCE_NS);
+            self.give_up_store(account, now + ABSENCE_NS);
         }
     }
 
@@ -135,7 +134,7 @@ impl MqttHandler<'_> {
 
     fn ask_api<I: Io>(&mut self, io: &mut I, account: AccountNo, call: &str, payload: &[u8]) {
         let link = self.shard.local.mqtt.link(account);
-        let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), api_reply_subject(link.lookup.id));
+        let (subject, inbox) = (format!("$JS.API.STREAM.{call}.{STREAM}"), format!("_INBOX.{:x}", link.lookup.id));
         self.listen_for_link(account, account, Inbox::Api, || inbox.clone().into_bytes());
         self.send_for_link(
             io,
@@ -146,16 +145,16 @@ impl MqttHandler<'_> {
 
     pub(super) fn take_api_answer<I: Io>(&mut self, io: &mut I, account: AccountNo, answer: &[u8]) {
         let Ok(answer) = serde_json::from_slice::<Value>(answer) else { return };
-        let (error, link) = (&answer["error"], self.shard.local.mqtt.link(account));
+        let (error, now, link) = (&answer["error"], self.shard.local.now, self.shard.local.mqtt.link(account));
+        let Verdict { replicas, lacks_store, is_delayed, .. } = link.lookup.verdict;
         let is_of_creation = answer["type"].as_str().is_some_and(|name| name.ends_with("create_response"));
         let fault = match error["err_code"].as_u64() {
-            _ if link.clock.waits_since.is_none() => return,
+            _ if link.clock.waits_since.is_none() || !lacks_store || now >= link.lookup.holds_until => return,
             None if answer["config"]["name"] != STREAM => return,
             None if answer["config"]["metadata"][STREAM_MARK.0] == STREAM_MARK.1 => return,
             None => "a stream of that name is there for another purpose",
             Some(NOT_FOUND) if !is_of_creation => {
-                let config =
-                    stream::config(self.shard.config.mqtt.replicas.map_or(link.lookup.replicas.into(), i64::from));
+                let config = stream::config(replicas.into(), is_delayed);
                 return self.ask_api(io, account, "CREATE", config.to_string().as_bytes());
             }
             Some(number) if !is_of_creation || number == NAME_IN_USE || error["code"] == UNAVAILABLE => return,
@@ -167,7 +166,7 @@ impl MqttHandler<'_> {
              the stream {STREAM} cannot be created: {}",
             fault.escape_debug()
         );
-        self.note_absence(account, self.shard.local.now + ABSENCE_NS, true);
+        self.note_absence(account, now + ABSENCE_NS, true);
     }
 
     fn note_absence(&mut self, account: AccountNo, until: u64, is_fault: bool) {

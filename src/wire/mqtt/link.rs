@@ -65,11 +65,6 @@ pub(crate) fn lookup_subject(server: Option<&str>) -> Vec<u8> {
     format!("{PREFIX}lookup.{}", server.unwrap_or("any")).into_bytes()
 }
 
-/// Where a link is answered by JetStream's API, in its own account. No client can answer there, as it could in an inbox.
-pub(crate) fn api_reply_subject(id: u64) -> String {
-    format!("{PREFIX}api.{id:x}")
-}
-
 /// About an account whose store does not answer.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Question {
@@ -92,6 +87,12 @@ pub(crate) struct Verdict {
     /// It may be yet to load its JWT otherwise.
     #[prost(bool, tag = 3)]
     pub(crate) knows_account: bool,
+    /// It is sure that there is none yet.
+    #[prost(bool, tag = 4)]
+    pub(crate) lacks_store: bool,
+    /// A new one has to [wait](super::stream::DELAY_MARK).
+    #[prost(bool, tag = 5)]
+    pub(crate) is_delayed: bool,
 }
 
 /// Names a store or a shared subscription in [headers](super::properties::mark_queued).

@@ -77,7 +77,7 @@ fn restore(
     let positions = stored(Part::Queued).map(positions).unwrap_or_default();
     let mut conversion = Conversion::new(created, &MqttSettings::of(&to.server), positions);
     let mut client = broker.connect(account).map_err(|error| lost(&error))?;
-    send(&mut client, STREAM, &stream::config(1), |push| {
+    send(&mut client, STREAM, &stream::config(1, false), |push| {
         for (part, stored) in &parts {
             stored.iter().for_each(|stored| convert(&mut conversion, *part, stored, damages, push));
             conversion.end(*part);

@@ -45,6 +45,7 @@ use crate::shard::service::{ServiceMessage, Subscription};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Store;
 use crate::wire::mqtt::link::{self, Publication, Subjects};
+use crate::wire::mqtt::stream::{DELAY_MARK, DELAY_NS};
 
 /// Of the notes.
 const IDENTITY: &[u8] = b"mqtt sessions";
@@ -67,6 +68,8 @@ struct SessionStore {
     id: u64,
     /// Until all records are read, links get no answer.
     loading: Option<Loading>,
+    /// See [`DELAY_MARK`]. Links repeat what it does not hear before.
+    hears_from: Tick,
     sessions: Sessions,
     links: Links,
     /// For its records. Its memory counts as that of indexes does, so the largest account is refused first.
@@ -111,7 +114,9 @@ impl SessionStores {
 
     /// Takes a piece of a link's frame.
     pub(super) fn hear(&mut self, context: &mut Context<'_>, of: StreamId, piece: &[u8]) {
-        if let Some(store) = self.served.get_mut(&of).filter(|store| store.loading.is_none()) {
+        let now = context.now.tick();
+        if let Some(store) = self.served.get_mut(&of).filter(|store| store.loading.is_none() && store.hears_from <= now)
+        {
             store.hear(context, piece);
         }
     }
@@ -143,7 +148,11 @@ impl Home {
         self.mqtt.close(context, tag, of);
         context.out.subscribe(&Subscription { account: carrier, pattern, tag, of_own_shard: false });
         let load = context.server.accounts.load(account).cloned().unwrap_or_default();
+        // Its age is by the calendars of two servers.
+        let is_delayed =
+            entry.config.metadata.contains_key(DELAY_MARK) && context.now.time() - entry.created < 10 * DELAY_NS;
         let store = SessionStore {
+            hears_from: context.now.tick() + if is_delayed { DELAY_NS } else { 0 },
             account,
             carrier,
             subjects,
