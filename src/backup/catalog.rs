@@ -3,16 +3,14 @@
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::archive::Archive;
-use super::names::{Folder, PointKind, PointName, Protocol};
-use super::point::{Object, Point};
+use super::names::{Folder, PointKind, Protocol};
+use super::point::Point;
 use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::stream::Live;
 
 /// Folders that are looked into at once.
 const REQUESTS_MAX: usize = 32;
-/// What a stream counts for a message beside its subject, headers and payload.
-const RECORD_BYTES_MAX: u64 = 34;
 
 /// Which streams are wanted. What is `None` may be any.
 #[derive(Clone, Debug, Default)]
@@ -37,46 +35,6 @@ pub(crate) struct Found {
     pub(crate) points: usize,
     /// It was gone at the chosen time.
     pub(crate) is_deleted: bool,
-    /// The parts of an earlier point. Their items take the place of those with the same name and key.
-    pub(super) earlier_parts: Vec<Object>,
-}
-
-impl Found {
-    /// The stream with its consumers set back to `time`. With `has_all_messages` it also has those that have left it since.
-    /// `None` if the archive has no earlier point that leads to this one.
-    pub(crate) async fn rewound(&self, archive: &Archive, time: Time, has_all_messages: bool) -> Result<Option<Self>> {
-        let mut names = archive.points(&self.folder).await?;
-        names.retain(|name| name.kind == PointKind::Complete && name.time < self.time);
-        let start = names.iter().rposition(|name| name.time <= time).unwrap_or(0);
-        let Some(&first) = names.get(start) else { return Ok(None) };
-        let (earliest, mut live) = read_point(archive, &self.folder, first).await?;
-        let (mut chunks, mut bytes, mut previous) = (earliest.chunks, earliest.bytes, live.clone());
-        let between = stream::iter(&names[start + 1..]).map(|name| read_point(archive, &self.folder, *name));
-        let mut later =
-            between.buffered(REQUESTS_MAX).chain(stream::iter([Ok((self.point.clone(), self.live.clone()))]));
-        while let Some((point, next)) = later.try_next().await? {
-            if !next.may_follow(&previous) {
-                return Ok(None);
-            }
-            chunks.extend(point.chunks.iter().filter(|chunk| chunk.last > live.last()));
-            bytes += point.bytes;
-            live.extend(&next);
-            previous = next;
-        }
-        let (point, live) = if has_all_messages {
-            let bytes = bytes.min(chunks.iter().map(|chunk| chunk.object.bytes + chunk.count * RECORD_BYTES_MAX).sum());
-            (Point { chunks, bytes, ..self.point.clone() }, live)
-        } else {
-            (self.point.clone(), self.live.clone())
-        };
-        Ok(Some(Self { folder: self.folder.clone(), point, live, earlier_parts: earliest.parts, ..*self }))
-    }
-}
-
-async fn read_point(archive: &Archive, folder: &Folder, name: PointName) -> Result<(Point, Live)> {
-    let (point, _) = archive.point(folder, name).await?;
-    let live = Live::decode(&point.live).ok_or_else(|| Error::Damaged(folder.point(name)))?;
-    Ok((point, live))
 }
 
 /// What an archive has of a choice.
@@ -127,14 +85,17 @@ impl Catalog {
         let Some(&name) = earlier.iter().rfind(|name| name.kind == PointKind::Complete) else {
             return Ok(Self { unfinished: usize::from(!earlier.is_empty() && !is_deleted), ..Self::default() });
         };
-        let (point, live) = match read_point(archive, &folder, name).await {
+        let read = archive.point(&folder, name).await.and_then(|(point, _)| {
+            Ok((Live::decode(&point.live).ok_or_else(|| Error::Damaged(folder.point(name)))?, point))
+        });
+        let (live, point) = match read {
             Ok(read) => read,
             Err(error @ Error::Failed(_)) => return Err(error),
             Err(error) => return Ok(Self { unreadable: vec![error], ..Self::default() }),
         };
         let times = Vec::from_iter(names.iter().filter(|it| it.kind == PointKind::Complete).map(|it| it.time));
-        let (time, first_time, points) = (name.time, times[0], times.len());
-        let found = Found { folder, time, point, live, first_time, points, is_deleted, earlier_parts: Vec::new() };
+        let found =
+            Found { folder, time: name.time, point, live, first_time: times[0], points: times.len(), is_deleted };
         Ok(Self { streams: vec![found], ..Self::default() })
     }
 }

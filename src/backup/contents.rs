@@ -1,6 +1,6 @@
 //! Reads all that a point has: its items, then its messages. Objects are fetched ahead, and each is checked.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use tokio::task::{JoinHandle, spawn_local};
@@ -31,53 +31,41 @@ pub(crate) struct Contents<'a> {
     /// How many of them are read, and the requests for the next ones.
     done: usize,
     ahead: VecDeque<JoinHandle<Result<Vec<u8>>>>,
-    /// Values by name and key, from [`Found::earlier_parts`].
-    earlier: HashMap<(Vec<u8>, Vec<u8>), Vec<u8>>,
     messages: u64,
-    /// That of the last message. The chunks of several points overlap.
-    last: u64,
 }
 
 impl<'a> Contents<'a> {
     pub(crate) fn new(archive: &'a Rc<Archive>, found: &'a Found) -> Self {
-        let objects = found.earlier_parts.iter().chain(found.point.objects()).copied().collect();
-        Self { archive, found, objects, done: 0, ahead: VecDeque::new(), earlier: HashMap::new(), messages: 0, last: 0 }
+        let objects = found.point.objects().copied().collect();
+        Self { archive, found, objects, done: 0, ahead: VecDeque::new(), messages: 0 }
     }
 
     /// What all calls of [`Contents::next`] return together.
     pub(crate) fn bytes(found: &Found) -> u64 {
-        found.earlier_parts.iter().chain(found.point.objects()).map(|object| object.bytes).sum()
+        found.point.objects().map(|object| object.bytes).sum()
     }
 
     /// Hands the entries of the next object to `take`, and returns its size; `None` at the end. It may be cancelled and called again.
     pub(crate) async fn next(&mut self, mut take: impl FnMut(Entry<'_>)) -> Result<Option<u64>> {
         self.fetch_ahead();
-        let Found { folder, point, live, earlier_parts, .. } = self.found;
+        let Found { folder, point, live, .. } = self.found;
         let Some(next) = self.ahead.front_mut() else {
             let lacking = || Error::Missing(format!("a message of {folder}"));
             return if self.messages == live.messages() { Ok(None) } else { Err(lacking()) };
         };
         let content = next.await.expect("no request is aborted while it is awaited");
-        let (object, is_earlier) = (self.objects[self.done], self.done < earlier_parts.len());
-        let is_part = self.done < earlier_parts.len() + point.parts.len();
+        let (object, is_part) = (self.objects[self.done], self.done < point.parts.len());
         self.ahead.pop_front();
         self.done += 1;
         let (content, damaged) = (content?, |_| Error::Damaged(folder.data(object.name())));
         let mut reader = Reader::new(&content);
         while !reader.rest().is_empty() {
             if is_part {
-                let item = read_item(&mut reader).map_err(damaged)?;
-                let id = || (item.name.to_vec(), item.key.to_vec());
-                if is_earlier {
-                    self.earlier.insert(id(), item.value.to_vec());
-                } else {
-                    let earlier = (!self.earlier.is_empty()).then(|| self.earlier.remove(&id())).flatten();
-                    take(Entry::Item(Item { value: earlier.as_deref().unwrap_or(item.value), ..item }));
-                }
-            } else if let Some(message) = Some(read_message(&mut reader).map_err(damaged)?)
-                .filter(|it| it.seq > self.last && live.contains(it.seq))
+                take(Entry::Item(read_item(&mut reader).map_err(damaged)?));
+            } else if let Some(message) =
+                Some(read_message(&mut reader).map_err(damaged)?).filter(|it| live.contains(it.seq))
             {
-                (self.messages, self.last) = (self.messages + 1, message.seq);
+                self.messages += 1;
                 take(Entry::Message(message));
             }
         }

@@ -196,13 +196,13 @@ fn an_account_whose_dead_letters_have_used_up_its_overdraft_comes_back_under_the
     assert_eq!(["JOBS", "FAILED"].map(|name| target.api.messages(name)), [9, 2]);
 }
 
-/// `M` mirrors `O`, and `JOBS` has dead letters in `FAILED`. The latest points of `O` and `FAILED` are one round older than the others.
-fn archive_with_uneven_points(max_jobs: i64) -> Archive {
+#[test]
+fn an_origin_that_is_behind_its_mirror_gives_no_number_again_and_a_queue_names_its_time() {
     let archive = Archive::directory();
     let mut origin = Origin::start(&archive, "");
     origin.create("O", &json!({}));
     origin.api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}}));
-    origin.create("JOBS", &json!({"retention": "workqueue", "max_msgs": max_jobs}));
+    origin.create("JOBS", &json!({"retention": "workqueue"}));
     origin.api.create_consumer("JOBS", "worker", &json!({"metadata": {"leat.dead_letter": "FAILED"}}));
     ["O", "JOBS"].into_iter().for_each(|name| origin.api.store(name, 1));
     back_up(&origin.server);
@@ -212,9 +212,10 @@ fn archive_with_uneven_points(max_jobs: i64) -> Archive {
     origin.api.store("O", 4);
     terminate_next(&mut origin.api);
     wait_until("all has moved", TIMEOUT, || origin.api.messages("M") == 5 && origin.api.messages("JOBS") == 0);
-    origin.api.store("JOBS", 1);
     origin.restart();
+    origin.api.store("JOBS", 1);
     back_up(&origin.server);
+    // The server of these two has not come to its second round.
     for path in archive.objects("points").into_iter().filter(|path| !first.contains(path)) {
         let is_of =
             |name| path.to_string_lossy().contains(&HEXLOWER.encode(&Sha256::digest(format!("{name} $G"))[..16]));
@@ -222,28 +223,12 @@ fn archive_with_uneven_points(max_jobs: i64) -> Archive {
             std::fs::remove_file(path).expect("a file");
         }
     }
-    archive
-}
-
-#[test]
-fn an_origin_gives_no_number_again_and_a_queue_gets_back_what_its_target_lacks() {
-    let archive = archive_with_uneven_points(-1);
-    let mut target = Origin::start_with("jetstream { store_dir: store }");
-    let said = archive.run(&format!("restore --server {}", target.server.url()), 0);
-    assert!(said.contains("its consumers are set back"), "{said}");
-    target.api.store("O", 1);
-    wait_until("the mirror goes on", TIMEOUT, || target.api.messages("M") == 6);
-    assert_eq!([(); 2].map(|()| fetch(&mut target.api, "JOBS", "worker", true)), [1, 2]);
-}
-
-#[test]
-fn a_queue_without_room_for_what_its_target_lacks_names_the_time_that_has_it() {
-    let archive = archive_with_uneven_points(1);
     let mut target = Origin::start_with("jetstream { store_dir: store }");
     let line = format!("restore --server {}", target.server.url());
     let said = archive.run(&line, 0);
-    assert_eq!(target.api.stream_state("JOBS")["first_seq"], 2);
-    let time = said.split_once("is in neither, and --at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
+    target.api.store("O", 1);
+    wait_until("the mirror goes on", TIMEOUT, || target.api.messages("M") == 6);
+    let time = said.split_once("given to FAILED after ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
     target.api.expect("STREAM.DELETE.JOBS", &Value::Null);
     archive.run(&format!("{line} --stream JOBS --at {time} --without-consumers"), 0);
     let state = target.api.stream_state("JOBS");

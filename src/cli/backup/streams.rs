@@ -74,7 +74,6 @@ async fn restore(
     let replicas = shape.replicas.map_or(former, u64::from);
     config["num_replicas"] = replicas.into();
     config.as_object_mut().filter(|_| shape.drops_placement).map(|members| members.remove("placement"));
-    let (rewound, remark) = ties.settle(archive, found).await?;
     let begun = retry(async |limit| match client.find_stream(&point.name).await? {
         Some(info) if info.created.0 == Some(point.created) => Ok(None),
         Some(_) => Err("another stream has that name".into()),
@@ -84,10 +83,6 @@ async fn restore(
         progress.bar.inc(Contents::bytes(found));
         return Ok("it is there already, and is left as it is".to_owned());
     };
-    if let Some(rewound) = &rewound {
-        progress.bar.inc_length(Contents::bytes(rewound).saturating_sub(Contents::bytes(found)));
-    }
-    let found = rewound.as_ref().unwrap_or(found);
     if let Err(error) =
         send(&restore, archive, found, ties.last_seq(found), (!shape.drops_consumers).then_some(replicas), progress)
             .await
@@ -98,7 +93,7 @@ async fn restore(
     restore.end(CHUNK_TIMEOUT).await?;
     let change =
         if replicas == former { String::new() } else { format!("; its replicas were {former}, and are {replicas}") };
-    Ok(format!("restored: {}{change}{remark}", summary(found)))
+    Ok(format!("restored: {}{change}{}", summary(found), ties.warnings(found)))
 }
 
 /// Consumers are left out without `replicas`.

@@ -1,20 +1,18 @@
 //! Streams that feed each other, and whose points are of different moments.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde_json::Value;
 
-use crate::backup::archive::Archive;
 use crate::backup::catalog::Found;
-use crate::cli::remote::error::Result;
 use crate::jetstream::api::time::WireTime;
 
 /// Those among the streams of one account that are restored together.
 pub(super) struct Ties<'a> {
     /// By origin: the last number that was copied from it.
     copied: HashMap<&'a str, u64>,
-    /// By stream: the time and name of the oldest one that may lack messages which have left it for that one.
-    behind: HashMap<&'a str, (i64, &'a str)>,
+    /// By stream: the times and names of those that may lack messages which have left it for them.
+    behind: HashMap<&'a str, BTreeSet<(i64, &'a str)>>,
     /// Of dead letters.
     targets: HashSet<&'a str>,
 }
@@ -36,8 +34,7 @@ impl<'a> Ties<'a> {
                 (found, other, tie.seq > other.live.last())
             };
             if may_lack && taker.time < giver.time {
-                let behind = (taker.time, &*taker.point.name);
-                ties.behind.entry(&giver.point.name).and_modify(|it| *it = behind.min(*it)).or_insert(behind);
+                ties.behind.entry(&giver.point.name).or_default().insert((taker.time, &taker.point.name));
             }
         }
         ties
@@ -52,29 +49,14 @@ impl<'a> Ties<'a> {
         found.live.last().max(self.copied.get(&*found.point.name).copied().unwrap_or(0))
     }
 
-    /// A stream that has given messages to one with an older point is set back, so that it gives them again. Returns it like that,
-    /// if it is, and what is to be said of it, after a semicolon.
-    pub(super) async fn settle(&self, archive: &Archive, found: &Found) -> Result<(Option<Found>, String)> {
-        let Some(&(time, taker)) = self.behind.get(&*found.point.name) else { return Ok((None, String::new())) };
-        let rewound = found.rewound(archive, time, is_drained(found)).await?;
-        let rewound = rewound.filter(|it| it.live.messages() == found.live.messages() || is_within_limits(it));
-        let (taker, time) = (taker.escape_debug(), WireTime(Some(time)).text());
-        let words = match rewound {
-            Some(_) => format!("; its consumers are set back to {time}, the time of {taker}"),
-            None => {
-                format!("; what it has given to {taker} after {time} is in neither, and --at {time} brings it back")
-            }
+    /// Each begins with a semicolon.
+    pub(super) fn warnings(&self, found: &Found) -> String {
+        let warning = |(time, taker): &(i64, &str)| {
+            let (taker, time) = (taker.escape_debug(), WireTime(Some(*time)).text());
+            format!("; what it has given to {taker} after {time} may be in neither; try an earlier point with --at")
         };
-        Ok((rewound, words))
+        self.behind.get(&*found.point.name).into_iter().flatten().map(warning).collect()
     }
-}
-
-/// Beyond them, messages that were done with would push out older ones that are not.
-fn is_within_limits(found: &Found) -> bool {
-    let config: Value = serde_json::from_slice(&found.point.config).unwrap_or_default();
-    let messages = found.live.messages();
-    let amounts = [("max_msgs", messages), ("max_msgs_per_subject", messages), ("max_bytes", found.point.bytes)];
-    amounts.into_iter().all(|(key, amount)| config[key].as_u64().is_none_or(|max| max == 0 || amount <= max))
 }
 
 /// Whether messages leave a stream when they are copied.

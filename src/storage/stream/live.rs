@@ -55,15 +55,6 @@ impl Live {
         self.last >= earlier.last && gone.all(|seqs| self.count(seqs) == 0)
     }
 
-    /// Adds the messages of `later` that have come since.
-    pub(crate) fn extend(&mut self, later: &Self) {
-        if later.first > self.last + 1 {
-            self.deleted.insert_range(self.last + 1..=later.first - 1);
-        }
-        later.deleted.ranges_in(self.last + 1..=later.last).for_each(|seqs| self.deleted.insert_range(seqs));
-        self.last = later.last;
-    }
-
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         [self.first, self.last].into_iter().for_each(|number| put(&mut out, number));
