@@ -68,8 +68,8 @@ pub(super) struct Quota<'a> {
 
 impl Quota<'_> {
     /// For dead letters, and so for restores. Without it, a queue that has filled the quota could not get rid of the jobs that block it.
-    pub(super) fn with_overdraft(self) -> Self {
-        let raised = |limit: Option<i64>| limit.map(|max| max.saturating_add(max / OVERDRAFT_PARTS));
+    pub(super) fn with_overdraft(self, more_bytes: i64) -> Self {
+        let raised = |limit: Option<i64>| limit.map(|max| max.saturating_add(max / OVERDRAFT_PARTS + more_bytes));
         Self {
             server_bytes_max: raised(self.server_bytes_max),
             account_bytes_max: raised(self.account_bytes_max),

@@ -84,12 +84,12 @@ impl Writer<'_> {
             && let Some(quota) = entry.charge.quota(context.server).map_err(Rejection::Quota)?
         {
             let (quota, counted) = match origin {
-                Origin::DeadLetter => (quota.with_overdraft(), &[][..]),
+                Origin::DeadLetter => (quota.with_overdraft(0), &[][..]),
                 // What an account had must come back, with the letter that went beyond the overdraft.
                 Origin::Archive if entry.config.takes_dead_letters(&context.server.policies, &entry.account_name) => {
-                    (quota.with_overdraft(), &[][..])
+                    (quota.with_overdraft(2 * context.server.max_payload as i64), all)
                 }
-                Origin::Archive => (quota.with_overdraft(), all),
+                Origin::Archive => (quota.with_overdraft(0), all),
                 _ => (quota, all),
             };
             let sizes = counted.iter().map(|it| it.subject.len() + it.headers.len() + it.payload.len());
