@@ -104,6 +104,11 @@ impl Folder {
         self.name.starts_with(&name_hash(account, stream))
     }
 
+    /// Only one of tiering has that.
+    pub(super) fn anchor(&self) -> String {
+        format!("{self}/anchor")
+    }
+
     pub(super) fn point(&self, name: PointName) -> String {
         format!("{self}/{POINTS}/{:019}-{}{}", name.time, name.parent, name.kind.suffix())
     }

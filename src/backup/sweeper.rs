@@ -92,6 +92,6 @@ async fn delete(archive: &Archive, folder: &Folder, mark: PointName) -> Result<(
     archive.delete(&Vec::from_iter(points.map(|name| folder.point(name)))).await?;
     archive.delete_unfinished(folder, Duration::ZERO).await;
     let objects = archive.data_names(folder).await?;
-    archive.delete(&Vec::from_iter(objects.into_iter().map(|name| folder.data(name)))).await?;
+    archive.delete(&Vec::from_iter(objects.into_iter().map(|name| folder.data(name)).chain([folder.anchor()]))).await?;
     archive.delete(&[folder.point(mark)]).await
 }

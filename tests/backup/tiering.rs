@@ -189,6 +189,8 @@ fn a_stream_that_has_lost_all_objects_holds_up_no_other_and_goes_on_after_a_purg
         pull(&mut origin.api, "S", &json!({"deliver_policy": "by_start_sequence", "opt_start_seq": seq}), 1);
     }
     assert_eq!(origin.api.expect("STREAM.MSG.GET.OTHER", &json!({"seq": 1}))["message"]["seq"], 1);
+    // The waiting pulls must not get the last message.
+    origin.restart();
     origin.api.expect("STREAM.PURGE.S", &json!({"seq": 200}));
     wait_until("the bytes are counted anew", 2 * TIMEOUT, || origin.api.stream_state("S")["bytes"] == BYTES + 33);
 }

@@ -1,6 +1,6 @@
 //! Surveys the streams once in each interval, gives those that are due their steps in turn, and serves reads beside that.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,8 +36,8 @@ struct Mover<'a> {
     shared: &'a Shared,
     policies: Arc<Policies>,
     streams: HashMap<Key, Tracked>,
-    /// Those in which a stream of this server has had objects, whether it is led here or not.
-    used_sources: HashSet<Source>,
+    /// That of some stream of this server that has had objects, whether it is led here or not.
+    witness: Option<Folder>,
     queue: VecDeque<Key>,
     steps: JoinSet<(Key, Result<Done>)>,
     sweeps: Sweeps,
@@ -72,10 +72,10 @@ enum Done {
 
 /// Never returns. Dropping it ends all work.
 pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: Arc<Policies>, interval: Duration) {
-    let (context, (streams, used_sources, queue, steps, sweeps)) = (Rc::new(context), Default::default());
+    let (context, (streams, witness, queue, steps, sweeps)) = (Rc::new(context), Default::default());
     let (survey_failure, read_failure) = (None, None);
     let mut mover =
-        Mover { context, shared, policies, streams, used_sources, queue, steps, sweeps, survey_failure, read_failure };
+        Mover { context, shared, policies, streams, witness, queue, steps, sweeps, survey_failure, read_failure };
     let ((sender, mut asked), mut reads, indexes) =
         (mpsc::unbounded_channel(), JoinSet::new(), Rc::new(Indexes::default()));
     let (context, mut next_survey) = (mover.context.clone(), Instant::now());
@@ -126,8 +126,8 @@ impl Mover<'_> {
             }
         }
         self.sweeps.begin(&self.context, sources, &here.iter().collect::<Vec<_>>());
-        let own = all.iter().filter_map(|(_, surveyed, _)| Folder::of_tier(surveyed.folder.as_deref()?));
-        self.used_sources = own.map(|folder| folder.source).collect();
+        let own = all.iter().filter_map(|(_, surveyed, _)| surveyed.folder.as_deref());
+        self.witness = fastrand::choice(Vec::from_iter(own)).and_then(Folder::of_tier);
         self.take_streams(all);
         Ok(())
     }
@@ -177,7 +177,7 @@ impl Mover<'_> {
     fn begin_step(&mut self, key: Key) {
         let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
         let (context, keep) = (self.context.clone(), tracked.led.keep);
-        let first = tracked.folder.clone().map(|folder| (!self.used_sources.contains(&folder.source), folder));
+        let first = tracked.folder.clone().map(|folder| (folder, self.witness.clone()));
         tracked.steps += 1;
         let is_even = tracked.steps.is_multiple_of(2);
         // Garbage that cannot be collected must not keep messages from moving.
@@ -247,11 +247,11 @@ fn first_folder<'a>(mut sources: impl Iterator<Item = &'a Source>, surveyed: &Su
     ))
 }
 
-/// Writes the next object of a stream, if it has one to write. `first` is where its first one goes, and whether that source is new.
+/// Writes the next object of a stream, if it has one to write. `first` is where its first one goes, with the witness for its [anchor].
 async fn write(
     context: &Context,
     (shard, place): Key,
-    first: Option<(bool, Folder)>,
+    first: Option<(Folder, Option<Folder>)>,
     keep: Keep,
     prefers_successor: bool,
 ) -> Result<Done> {
@@ -260,10 +260,8 @@ async fn write(
     let Some((mut plan, hold)) = ask(shards, shard, task).await? else { return Ok(Done::All) };
     let folder = match (plan.folder.take(), first) {
         (Some(folder), _) => folder,
-        (None, Some((is_new, first))) => {
-            if is_new {
-                anchor::create(&context.archive, &first.source).await?;
-            }
+        (None, Some((first, witness))) => {
+            anchor::create(&context.archive, &first, witness.as_ref()).await?;
             let mut key = vec![0; 32];
             getrandom::fill(&mut key).map_err(|error| Error::Failed(format!("no randomness: {error}")))?;
             TierFolder { path: first.to_string(), key }
@@ -271,7 +269,7 @@ async fn write(
         (None, None) => return Ok(Done::All),
     };
     let vault = Vault::of(&folder)?;
-    anchor::require(&context.archive, &vault.folder.source).await?;
+    anchor::require(&context.archive, &vault.folder).await?;
     let (mut packer, mut rest) = (Packer::new(&vault, &plan.object), Some(hold));
     'packing: while let Some(hold) = rest.take() {
         let Slice { hold, messages, is_last } =

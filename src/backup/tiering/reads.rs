@@ -110,7 +110,7 @@ impl Reading {
         let (path, index) = (vault.path_of(object), indexes.of(object));
         let damaged = || Error::Damaged(path.clone());
         let part = async |range| match archive.part(&path, range).await {
-            Err(error @ Error::Missing(_)) => anchor::require(archive, &vault.folder.source).await.and(Err(error)),
+            Err(error @ Error::Missing(_)) => anchor::require(archive, &vault.folder).await.and(Err(error)),
             outcome => outcome,
         };
         let read_index =
