@@ -238,6 +238,8 @@ pub(crate) struct Account {
     pub(crate) usage: Arc<Usage>,
     /// When its JWT has given it JetStream on this shard.
     pub(super) loaded_at: Option<Tick>,
+    /// When it was last known here to have none, if it ever was.
+    pub(super) denied_until: Option<Tick>,
 }
 
 impl Account {
@@ -292,6 +294,8 @@ impl Accounts {
         for number in &accounts {
             let facts = access.account(*number);
             let loaded_at = list.get(*number).and_then(|known| known.loaded_at).unwrap_or(now);
+            let denied_until =
+                list.get(*number).and_then(|it| if it.limits.is_none() { Some(now) } else { it.denied_until });
             let account = Account {
                 name: facts.name.clone(),
                 name_tag: facts.name_tag.clone(),
@@ -299,6 +303,7 @@ impl Accounts {
                 tiers: facts.tiers.clone(),
                 usage: self.ledger.of(&facts.name),
                 loaded_at: facts.storage.and(access.token(&facts.name)).map(|_| loaded_at),
+                denied_until,
             };
             if list.get(*number).is_some_and(|it| it.limits.is_some()) != account.limits.is_some() {
                 switched.insert(account.name.to_string(), account.limits.is_some());

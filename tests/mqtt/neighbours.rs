@@ -9,6 +9,7 @@ use super::failover::{self, STREAM};
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{Site, cluster, passing};
 use crate::support::cluster::Cluster;
+use crate::support::config::Config;
 use crate::support::{TIMEOUT, free_port, side_by_side, wait_until};
 
 /// A server with a port for MQTT; `more` may give it JetStream.
@@ -214,6 +215,26 @@ fn a_new_store_waits_for_a_server_that_may_have_denied_it() {
     let began = Instant::now();
     Hello::persistent("s").connect(&cluster[granting]);
     assert!(began.elapsed() >= Duration::from_secs(6));
+}
+
+#[test]
+fn a_single_server_delays_a_store_that_it_has_denied_to_another_or_serves_again() {
+    let denying = ACCOUNTS.replace("A { jetstream: enabled,", "A {");
+    let (port, route) = (free_port(), free_port());
+    let own = format!("cluster {{ name: C, listen: \"127.0.0.1:{route}\" }}\njetstream {{ store_dir: store }}");
+    let text =
+        |accounts: &str| format!("server_name: keeper\nmqtt {{ listen: \"127.0.0.1:{port}\" }}\n{own}\n{accounts}");
+    let config = Config::new(&text(&denying));
+    let keeper = config.server().start();
+    let (_front, at_front) = start(Leat(1), "front", &format!("{denying}\n{}", cluster("", &[route])));
+    for _ in 0..2 {
+        config.reload(&keeper, &text(&denying));
+        Hello::clean("").of("a").connect_to(at_front).publish(QOS1, "a", "x");
+        let began = Instant::now();
+        config.reload(&keeper, &text(ACCOUNTS));
+        Hello::persistent("s").of("a").connect_to(port);
+        assert!(began.elapsed() >= Duration::from_secs(6));
+    }
 }
 
 #[test]

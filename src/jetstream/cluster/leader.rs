@@ -45,8 +45,6 @@ pub(super) struct Leader {
     pub(super) offers: Vec<(ServerId, Offer)>,
     /// When streams with [former subjects](super::reservations) are asked next.
     pub(super) confirmations_due: Option<Tick>,
-    /// By account: when a link of MQTT has last found no store, if that was lately.
-    pub(super) store_attempts: HashMap<String, Tick>,
 }
 
 /// The directory as it will be when all is committed, and what waits for that.
@@ -104,8 +102,7 @@ impl Leader {
             barrier_tokens: HashMap::new(),
             reserved_subjects: ReservedSubjects::default(),
         };
-        let (offers_awaited, store_attempts) = Default::default();
-        Self { catalog, draft, offers_awaited, offers: Vec::new(), confirmations_due: None, store_attempts }
+        Self { catalog, draft, offers_awaited: HashMap::new(), offers: Vec::new(), confirmations_due: None }
     }
 
     /// Whether a server may still bring streams along. Until then no name is known to be free: an application that

@@ -336,6 +336,7 @@ struct ClientRequests {
     update_copies: UpdateCopies,
     mirrors: Mirrors,
     held_deletions: HeldDeletions,
+    lookups: session_stores::Lookups,
 }
 
 impl Cluster {

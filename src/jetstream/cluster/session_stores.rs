@@ -4,10 +4,13 @@
 //! in a rolling change, or on an edge, the servers that have the stream may give the account the JetStream that this one denies it.
 //! And a new store is [delayed](stream::DELAY_MARK) if a link may have heard that, or a refusal to create it.
 
+use std::collections::HashMap;
+
 use prost::Message as _;
 
 use super::{Assignment, Cluster, MetaContext, Mode, TAG};
 use crate::auth::AccountNo;
+use crate::base::clock::Tick;
 use crate::jetstream::Server;
 use crate::jetstream::relay::Passed;
 use crate::shard::service::{Letter, Outbox, Subscription};
@@ -26,13 +29,36 @@ pub(in crate::jetstream) fn listen_for_lookups(server: &Server, account: Account
     }
 }
 
+/// By account: when a link that could be cut off has last asked.
+#[derive(Debug, Default)]
+pub(super) struct Lookups(HashMap<String, Tick>);
+
+impl Lookups {
+    fn is_recent(&self, now: Tick, account: &str) -> bool {
+        self.0.get(account).is_some_and(|at| now - *at < stream::DELAY_NS)
+    }
+
+    fn note(&mut self, now: Tick, account: &str) {
+        if self.0.len() == self.0.capacity() {
+            self.0.retain(|_, at| now - *at < stream::DELAY_NS);
+            self.0.reserve(self.0.len());
+        }
+        self.0.insert(account.to_owned(), now);
+    }
+}
+
 impl Cluster {
     /// Stays silent where it cannot tell. The link then waits, and asks again.
     pub(super) fn answer_lookup(&mut self, context: &mut MetaContext<'_>, passed: Passed<'_>) {
-        let Ok(Question { account, replicas }) = Question::decode(passed.payload) else { return };
-        let is_asked = passed.subject != lookup_subject(None) || self.answers_for_all(context);
+        let Ok(Question { account, replicas, asked_at }) = Question::decode(passed.payload) else { return };
+        let (any, now, is_alone) = (lookup_subject(None), context.now.tick(), self.membership.mode == Mode::Standalone);
+        let (is_from_afar, was_asked) = (passed.subject == any, self.requests.lookups.is_recent(now, &account));
+        if is_from_afar || !is_alone {
+            self.requests.lookups.note(now, &account);
+        }
+        let is_asked = !is_from_afar || self.answers_for_all(context);
         let (accounts, stream) = (&context.server.accounts, self.directory.find(&account, STREAM));
-        let (granted, is_alone) = (accounts.with_streams(&account), self.membership.mode == Mode::Standalone);
+        let granted = accounts.with_streams(&account);
         // A volume may be new or restored, and a store may be created while this server is cut off.
         let knows_stores = is_alone || self.is_current(context.now, context.log);
         let is_absent = knows_stores && stream.is_none_or(|stream| !self.may_be_served(stream));
@@ -47,31 +73,26 @@ impl Cluster {
         let mut post = |letter: Letter<'_>, payload: &[u8]| {
             context.out.post(&Letter { payload_bytes: payload.len(), ..letter }, |out| out.extend_from_slice(payload));
         };
-        let (may_get_one, now, any) = (lacks_store && !is_alone, context.now.tick(), lookup_subject(None));
-        let mut is_delayed = false;
-        if let Some(leader) = self.leader.as_mut().filter(|_| may_get_one) {
-            leader.store_attempts.retain(|_, at| now - *at < stream::DELAY_NS);
-            let grants =
-                |id| id == self.peers.me || self.peers.hello(id).is_some_and(|it| it.accounts.contains(&account));
-            is_delayed = leader.store_attempts.insert(account.clone(), now).is_some()
-                || !self.directory.members().all(|(id, _)| grants(*id));
-        } else if may_get_one {
+        if lacks_store && !is_alone && self.leader.is_none() {
             // The meta leader has to hear of each denial, and it alone lets a store be created.
             let reply = if granted.is_some() { passed.reply } else { UNHEARD };
-            if passed.subject != any {
+            if !is_from_afar {
                 post(Letter { reply, ..Letter::request(passed.account, &any) }, passed.payload);
             }
             if granted.is_some() {
                 return;
             }
         }
+        let grants = |id| id == self.peers.me || self.peers.hello(id).is_some_and(|it| it.accounts.contains(&account));
+        let is_delayed = was_asked || !self.directory.members().all(|(id, _)| grants(*id));
         let is_near = |id: &_| self.membership.cluster_of(*id) == self.membership.cluster_name;
         let near = || self.directory.voters().into_iter().filter(is_near).count().clamp(1, REPLICAS_MAX) as u32;
         let (replicas, knows_account) = (replicas.unwrap_or_else(near), accounts.number_of(&account).is_some());
-        let verdict = Verdict { has_jetstream: granted.is_some(), replicas, knows_account, lacks_store, is_delayed };
+        let has_jetstream = granted.is_some();
+        let verdict = Verdict { has_jetstream, replicas, knows_account, lacks_store, is_delayed, asked_at };
         post(Letter::to(passed.account, passed.reply), &verdict.encode_to_vec());
         // The link asks for the same, and so hears of a refusal. But the API may be out of its reach.
-        if let Some(account) = granted.filter(|_| may_get_one && stream.is_none()) {
+        if let Some(account) = granted.filter(|_| knows_stores && config.is_none() && (is_from_afar || !is_alone)) {
             let call = format!("$JS.API.STREAM.CREATE.{STREAM}");
             let request = Letter { reply: UNHEARD, ..Letter::request(account, call.as_bytes()) };
             post(request, stream::config(replicas.into(), is_delayed).to_string().as_bytes());

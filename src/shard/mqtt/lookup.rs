@@ -26,7 +26,7 @@ use crate::wire::mqtt::link::{Question, STREAM, STREAM_MARK, Verdict, lookup_sub
 use crate::wire::mqtt::{Reason, stream};
 
 const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
-/// How long an answer of JetStream holds, unless the store is heard of.
+/// How long after its question a verdict holds, unless the store is heard of.
 const ABSENCE_NS: u64 = 2_000_000_000;
 /// Errors of the API.
 const NOT_FOUND: u64 = 10059;
@@ -40,15 +40,18 @@ pub(super) struct Lookup {
     id: u64,
     /// JetStream is not asked again before.
     next_at: u64,
-    /// The last one, and until when it holds.
+    /// The last one.
     verdict: Verdict,
-    holds_until: u64,
 }
 
 impl Lookup {
     pub(super) fn new(id: u64) -> Self {
-        Self { id, next_at: 0, verdict: Verdict::default(), holds_until: 0 }
+        Self { id, next_at: 0, verdict: Verdict::default() }
     }
+}
+
+fn holds_until(verdict: &Verdict, now: u64) -> Option<u64> {
+    Some(verdict.asked_at.min(now) + ABSENCE_NS).filter(|until| *until > now)
 }
 
 impl MqttHandler<'_> {
@@ -96,7 +99,8 @@ impl MqttHandler<'_> {
         link.lookup.next_at = now + LOOKUP_INTERVAL_NS;
         let (config, reply) = (&self.shard.config, link.subjects.verdicts(link.id));
         let (facts, has_jetstream) = (config.access.account(account), config.mqtt.keeper == Keeper::Itself);
-        let question = Question { account: facts.name.to_string(), replicas: config.mqtt.replicas.map(u32::from) };
+        let replicas = config.mqtt.replicas.map(u32::from);
+        let question = Question { account: facts.name.to_string(), replicas, asked_at: now };
         let subject = lookup_subject(has_jetstream.then_some(&config.info.server_id));
         let parts = Parts { subject: &subject, reply: &reply, headers: b"", payload: &question.encode_to_vec() };
         self.send_for_link(io, self.carrier_of(account), parts);
@@ -109,10 +113,10 @@ impl MqttHandler<'_> {
         let facts = access.account(account);
         let is_early = !verdict.knows_account && facts.storage.is_some() && access.token(&facts.name).is_some();
         if verdict.has_jetstream {
-            (link.lookup.verdict, link.lookup.holds_until) = (verdict, now + ABSENCE_NS);
+            link.lookup.verdict = verdict;
             self.ask_api(io, account, "INFO", b"");
-        } else if !is_early {
-            self.give_up_store(account, now + ABSENCE_NS);
+        } else if let Some(until) = holds_until(&verdict, now).filter(|_| !is_early) {
+            self.give_up_store(account, until);
         }
     }
 
@@ -149,7 +153,7 @@ impl MqttHandler<'_> {
         let Verdict { replicas, lacks_store, is_delayed, .. } = link.lookup.verdict;
         let is_of_creation = answer["type"].as_str().is_some_and(|name| name.ends_with("create_response"));
         let fault = match error["err_code"].as_u64() {
-            _ if link.clock.waits_since.is_none() || !lacks_store || now >= link.lookup.holds_until => return,
+            _ if link.clock.waits_since.is_none() || !lacks_store => return,
             None if answer["config"]["name"] != STREAM => return,
             None if answer["config"]["metadata"][STREAM_MARK.0] == STREAM_MARK.1 => return,
             None => "a stream of that name is there for another purpose",
@@ -160,13 +164,14 @@ impl MqttHandler<'_> {
             Some(number) if !is_of_creation || number == NAME_IN_USE || error["code"] == UNAVAILABLE => return,
             Some(_) => error["description"].as_str().unwrap_or_default(),
         };
+        let Some(until) = holds_until(&link.lookup.verdict, now) else { return };
         let name = &self.shard.config.access.account(account).name;
         tracing::error!(
             "MQTT: account '{name}' has no persistent sessions and no retained messages: \
              the stream {STREAM} cannot be created: {}",
             fault.escape_debug()
         );
-        self.note_absence(account, now + ABSENCE_NS, true);
+        self.note_absence(account, until, true);
     }
 
     fn note_absence(&mut self, account: AccountNo, until: u64, is_fault: bool) {

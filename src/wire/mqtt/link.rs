@@ -73,6 +73,9 @@ pub(crate) struct Question {
     /// For a new store, if the configuration has a number.
     #[prost(uint32, optional, tag = 2)]
     pub(crate) replicas: Option<u32>,
+    /// By the link's clock. A verdict holds from then on, however late it comes.
+    #[prost(uint64, tag = 3)]
+    pub(crate) asked_at: u64,
 }
 
 /// What JetStream says to that.
@@ -93,6 +96,9 @@ pub(crate) struct Verdict {
     /// A new one has to [wait](super::stream::DELAY_MARK).
     #[prost(bool, tag = 5)]
     pub(crate) is_delayed: bool,
+    /// As in the question.
+    #[prost(uint64, tag = 6)]
+    pub(crate) asked_at: u64,
 }
 
 /// Names a store or a shared subscription in [headers](super::properties::mark_queued).

@@ -68,7 +68,7 @@ struct SessionStore {
     id: u64,
     /// Until all records are read, links get no answer.
     loading: Option<Loading>,
-    /// See [`DELAY_MARK`]. Links repeat what it does not hear before.
+    /// See [`DELAY_MARK`]; the same holds when its account has got JetStream back. Links repeat what it does not hear before.
     hears_from: Tick,
     sessions: Sessions,
     links: Links,
@@ -149,10 +149,12 @@ impl Home {
         context.out.subscribe(&Subscription { account: carrier, pattern, tag, of_own_shard: false });
         let load = context.server.accounts.load(account).cloned().unwrap_or_default();
         // Its age is by the calendars of two servers.
-        let is_delayed =
-            entry.config.metadata.contains_key(DELAY_MARK) && context.now.time() - entry.created < 10 * DELAY_NS;
+        let (now, age_ns) = (context.now.tick(), context.now.time() - entry.created);
+        let is_marked = entry.config.metadata.contains_key(DELAY_MARK) && age_ns < 10 * DELAY_NS;
+        let regained =
+            context.server.accounts.get(account).and_then(|it| it.denied_until).filter(|at| now - *at < age_ns);
         let store = SessionStore {
-            hears_from: context.now.tick() + if is_delayed { DELAY_NS } else { 0 },
+            hears_from: is_marked.then_some(now).or(regained).map_or(now, |since| since + DELAY_NS),
             account,
             carrier,
             subjects,
