@@ -11,7 +11,7 @@ use crate::storage::consumer::{
 };
 use crate::storage::consumer::{RedeliveryOrder, Target};
 use crate::storage::log::{Durable, Message, Pending, StreamId, Time};
-use crate::storage::store::{ConsumerKey, Notice, Outlet};
+use crate::storage::store::{ConsumerKey, Notice, Outlet, Store};
 use crate::storage::stream::Retention;
 
 const MS: i64 = 1_000_000;
@@ -475,9 +475,10 @@ impl World {
 
     /// Acknowledges everything until nothing comes any more: everything must have come then.
     pub(super) fn drain(&mut self) {
-        let idle = |world: &Self, of: StreamId| {
-            let infos = world.store.consumers(of).filter_map(|key| Some(world.store.consumer(key)?.info()));
-            infos.into_iter().all(|info| info.num_pending == 0 && info.num_ack_pending == 0)
+        let idle = |store: &mut Store, of: StreamId| {
+            let mut infos =
+                Vec::from_iter(store.consumers(of)).into_iter().filter_map(|key| store.streams.consumer_info(key));
+            infos.all(|info| info.num_pending == 0 && info.num_ack_pending == 0)
         };
         for round in 0.. {
             assert!(round < 20_000, "{}: deliveries do not end: {}", self.context, self.describe());
@@ -498,7 +499,7 @@ impl World {
             if self.disk.is_idle() && self.store.log().is_at_rest() {
                 // What was flushed just now is delivered with the next turn.
                 let is_quiet = !self.turn().again && self.disk.is_idle() && self.protocol.unanswered.is_empty();
-                if is_quiet && self.streams.iter().all(|stream| idle(self, stream.of)) {
+                if is_quiet && self.streams.iter().all(|stream| idle(&mut self.store, stream.of)) {
                     break;
                 }
                 self.now += 5 * MS;
