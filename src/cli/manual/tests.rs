@@ -154,7 +154,7 @@ fn commands_are_understood() {
     let mut count = 0;
     for Document { path, text } in for_operators() {
         let lines = blocks(&text, "sh").into_iter().flat_map(str::lines).chain(code(&text));
-        for line in lines.filter_map(|line| line.strip_prefix("leat ")).filter(|line| !line.contains('…')) {
+        for line in lines.filter_map(|line| line.strip_prefix("leat ")).filter(|line| !line.contains(['…', '{'])) {
             let line = line.split(" #").next().unwrap().trim_end_matches(" &");
             let words = line.split_whitespace().map(|word| OsString::from(word.trim_matches('"')));
             if let Err(error) = cli::parse(words) {

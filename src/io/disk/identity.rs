@@ -357,12 +357,12 @@ mod tests {
     fn a_later_format_is_told_from_damage() {
         let dir = tempfile::tempdir().unwrap();
         let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false, format: Format::Plain };
-        let mut later = Identity { format: 11, ..Identity::new(named) };
+        let mut later = Identity { format: 13, ..Identity::new(named) };
         later.checksum = later.sum();
         later.write(dir.path()).unwrap();
         let untold = read(dir.path()).unwrap_err().to_string();
         assert!(
-            untold.ends_with("store.json: format 11 is later than 10, which this version knows; upgrade Leat"),
+            untold.ends_with("store.json: format 13 is later than 12, which this version knows; upgrade Leat"),
             "{untold}"
         );
     }

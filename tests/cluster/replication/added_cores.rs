@@ -59,6 +59,7 @@ fn a_log_that_is_put_back_leaves_each_stream_once() {
     cluster.stop(0, libc::SIGINT);
     let [log, away] = ["store/log-001", "away"].map(|name| cluster[0].dir().join(name));
     fs::rename(&log, &away).and_then(|()| fs::create_dir(&log)).expect("the log is emptied");
+    cluster.settings(0).top += "\nleat { accept_loss: true }";
     cluster.restart_with_shards(0, 6);
     cluster.await_healthy();
     replicated.iter().for_each(|stream| fill(&mut caller, stream, 2..=2));

@@ -238,6 +238,7 @@ fn a_file_that_is_put_back_after_a_refill_leaves_each_stream_once() {
     scale(&cluster, "SHRUNK", 1);
     let texts = overflow(&cluster, home, &first);
     let away = cluster[home].dir().join("away");
+    cluster.settings(home).top += "\nleat { accept_loss: true }";
     let [without, with] = [(&first, &away), (&away, &first)].map(|(from, to)| {
         cluster.kill(home);
         std::fs::rename(from, to).expect("a segment");

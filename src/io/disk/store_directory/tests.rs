@@ -113,10 +113,10 @@ fn a_store_that_is_not_whole_is_not_opened() {
     assert_eq!(refusal(path), "store/log-002 belongs to another store");
     fs::write(path.join("log-002/store.json"), &sound).unwrap();
 
-    let (name, checksum) = ("01".repeat(16), crc32fast::hash(format!("11 {} 3", "01".repeat(16)).as_bytes()));
-    let later = format!(r#"{{"format":11,"store":"{name}","logs":3,"checksum":{checksum}}}"#);
+    let (name, checksum) = ("01".repeat(16), crc32fast::hash(format!("13 {} 3", "01".repeat(16)).as_bytes()));
+    let later = format!(r#"{{"format":13,"store":"{name}","logs":3,"checksum":{checksum}}}"#);
     fs::write(path.join("store.json"), later).unwrap();
-    assert_eq!(refusal(path), "store/store.json: format 11 is later than 10, which this version knows; upgrade Leat");
+    assert_eq!(refusal(path), "store/store.json: format 13 is later than 12, which this version knows; upgrade Leat");
     fs::write(path.join("store.json"), &sound).unwrap();
     open(path);
 }
