@@ -271,16 +271,21 @@ pub(crate) struct Accounts {
     list: Arc<AccountMap<Account>>,
     ledger: Ledger,
     access: Option<Arc<AccessTable>>,
+    /// When the first were learned.
+    pub(super) started_at: Tick,
 }
 
 impl Accounts {
     pub(crate) fn new(ledger: Ledger) -> Self {
-        Self { list: Arc::default(), ledger, access: None }
+        Self { list: Arc::default(), ledger, access: None, started_at: Tick::default() }
     }
 
     /// Takes over what the configuration says. `is_reported`: other servers are told what accounts use.
     pub(crate) fn learn(&mut self, now: Tick, access: &Arc<AccessTable>, is_reported: bool) -> AccountChanges {
         let before = self.access.replace(access.clone());
+        if before.is_none() {
+            self.started_at = now;
+        }
         let (list, accounts) = (Arc::make_mut(&mut self.list), access.changed_since(before.as_deref()));
         let retired = before.as_ref().map(|before| access.retired_since(before)).unwrap_or_default();
         let served = retired.iter().map(|number| &list[*number]).filter(|it| it.limits.is_some());

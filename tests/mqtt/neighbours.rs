@@ -225,7 +225,7 @@ fn a_single_server_delays_a_store_that_it_has_denied_to_another_or_serves_again(
     let text =
         |accounts: &str| format!("server_name: keeper\nmqtt {{ listen: \"127.0.0.1:{port}\" }}\n{own}\n{accounts}");
     let config = Config::new(&text(&denying));
-    let keeper = config.server().start();
+    let mut keeper = config.server().start();
     let (_front, at_front) = start(Leat(1), "front", &format!("{denying}\n{}", cluster("", &[route])));
     for _ in 0..2 {
         config.reload(&keeper, &text(&denying));
@@ -235,6 +235,10 @@ fn a_single_server_delays_a_store_that_it_has_denied_to_another_or_serves_again(
         Hello::persistent("s").of("a").connect_to(port);
         assert!(began.elapsed() >= Duration::from_secs(6));
     }
+    let began = Instant::now();
+    keeper.restart_same_port();
+    Hello::persistent("s").of("a").connect_to(port);
+    assert!(began.elapsed() >= Duration::from_secs(2));
 }
 
 #[test]

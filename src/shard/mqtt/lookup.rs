@@ -22,12 +22,10 @@ use crate::auth::AccountNo;
 use crate::config::listeners::mqtt::Keeper;
 use crate::shard::io::Io;
 use crate::wire::errors::CloseReason;
-use crate::wire::mqtt::link::{Question, STREAM, STREAM_MARK, Verdict, lookup_subject};
+use crate::wire::mqtt::link::{ABSENCE_NS, Question, STREAM, STREAM_MARK, Verdict, lookup_subject};
 use crate::wire::mqtt::{Reason, stream};
 
 const LOOKUP_INTERVAL_NS: u64 = 1_000_000_000;
-/// How long after its question a verdict holds, unless the store is heard of.
-const ABSENCE_NS: u64 = 2_000_000_000;
 /// Errors of the API.
 const NOT_FOUND: u64 = 10059;
 const NAME_IN_USE: u64 = 10058;

@@ -25,6 +25,8 @@ pub(crate) const PREFIX: &str = "$MQTT.sys.";
 pub(crate) const FRAME_BYTES: usize = 128 << 10;
 /// A link that gets no answer for so long closes the connections that depend on the store.
 pub(crate) const LINK_TIMEOUT_NS: i64 = 20_000_000_000;
+/// How long after its question a [`Verdict`] holds, unless the store is heard of.
+pub(crate) const ABSENCE_NS: u64 = 2_000_000_000;
 /// The messages of a session's queue have packet ids up to this, by their numbers. The others are left to its connection.
 pub(crate) const QUEUE_IDS: u16 = 1 << 15;
 /// A session that never expires.

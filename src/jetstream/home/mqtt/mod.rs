@@ -37,14 +37,15 @@ use self::sessions::Sessions;
 use super::notes::Notes;
 use super::publish::Writer;
 use super::quota::Charge;
-use super::{Context, Home};
+use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::GaugeShare;
 use crate::base::clock::Tick;
+use crate::jetstream::cluster::Mode;
 use crate::shard::service::{ServiceMessage, Subscription};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Store;
-use crate::wire::mqtt::link::{self, Publication, Subjects};
+use crate::wire::mqtt::link::{self, ABSENCE_NS, Publication, Subjects};
 use crate::wire::mqtt::stream::{DELAY_MARK, DELAY_NS};
 
 /// Of the notes.
@@ -68,7 +69,7 @@ struct SessionStore {
     id: u64,
     /// Until all records are read, links get no answer.
     loading: Option<Loading>,
-    /// See [`DELAY_MARK`]; the same holds when its account has got JetStream back. Links repeat what it does not hear before.
+    /// See [`end_of_denials`]. Links repeat what it does not hear before.
     hears_from: Tick,
     sessions: Sessions,
     links: Links,
@@ -135,6 +136,18 @@ impl SessionStores {
     }
 }
 
+/// When no link can believe any more that the account has no store.
+fn end_of_denials(context: &Context<'_>, entry: &StreamEntry, account: AccountNo) -> Tick {
+    // The age is by the calendars of two servers.
+    let (server, now, age_ns) = (context.server, context.now.tick(), context.now.time() - entry.created);
+    let is_marked = entry.config.metadata.contains_key(DELAY_MARK) && age_ns < 10 * DELAY_NS;
+    let regained = server.accounts.get(account).and_then(|it| it.denied_until).filter(|at| now - *at < age_ns);
+    // A single server does not know what it has told its neighbours before its start.
+    let has_told = server.options.is_clustered && server.membership.mode == Mode::Standalone;
+    let forgotten = has_told.then(|| server.accounts.started_at + ABSENCE_NS as i64);
+    is_marked.then_some(now).or(regained).map(|since| since + DELAY_NS).max(forgotten).unwrap_or(now)
+}
+
 impl Home {
     /// Begins to serve the links, if a stream that is served from now on is a store.
     pub(super) fn open_session_store(&mut self, context: &mut Context<'_>, of: StreamId) {
@@ -148,13 +161,8 @@ impl Home {
         self.mqtt.close(context, tag, of);
         context.out.subscribe(&Subscription { account: carrier, pattern, tag, of_own_shard: false });
         let load = context.server.accounts.load(account).cloned().unwrap_or_default();
-        // Its age is by the calendars of two servers.
-        let (now, age_ns) = (context.now.tick(), context.now.time() - entry.created);
-        let is_marked = entry.config.metadata.contains_key(DELAY_MARK) && age_ns < 10 * DELAY_NS;
-        let regained =
-            context.server.accounts.get(account).and_then(|it| it.denied_until).filter(|at| now - *at < age_ns);
         let store = SessionStore {
-            hears_from: is_marked.then_some(now).or(regained).map_or(now, |since| since + DELAY_NS),
+            hears_from: end_of_denials(context, entry, account),
             account,
             carrier,
             subjects,
