@@ -133,6 +133,27 @@ fn acknowledgements_from_before_the_restore_of_a_volume_complete_no_new_message(
 }
 
 #[test]
+fn a_connection_whose_subscription_a_restored_volume_lacks_is_closed() {
+    let far = 3;
+    let mut cluster = Cluster::start_with(&[1; 4], |number, settings| {
+        settings.top += "\nmqtt { listen: \"127.0.0.1:-1\", stream_replicas: 1 }";
+        settings.jetstream.take_if(|_| number == far);
+    });
+    let [mut unchanged, mut changed] = ["u", "c"].map(|id| Hello::persistent(id).connect(&cluster[far]));
+    unchanged.subscribe("a", 1);
+    let keeper = cluster.await_leader(STREAM);
+    let snapshot = cluster.snapshot(keeper);
+    cluster.restart(keeper);
+    changed.subscribe("a", 1);
+    cluster.kill(keeper);
+    cluster.restore(keeper, &snapshot);
+    cluster.restart(keeper);
+    assert_eq!(changed.farewell(), None);
+    Hello::clean("").connect(&cluster[far]).publish(QOS1, "a", "new");
+    assert!(unchanged.receive().ends_with(" a new"));
+}
+
+#[test]
 fn a_connection_that_has_completed_what_a_restored_volume_has_open_is_closed() {
     let far = 3;
     let mut cluster = Cluster::start_with(&[1; 4], |number, settings| {

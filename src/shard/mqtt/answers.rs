@@ -82,6 +82,14 @@ impl MqttHandler<'_> {
         let is_there = self.shard.local.dequeued(&entry);
         let (slot, cid) = (entry.slot, entry.operation.cid);
         let outcome = answer.as_ref().map_or(Outcome::Done, Answer::outcome);
+        let has_changed = matches!(entry.operation.action, Some(Action::Change(_))) && outcome == Outcome::Done;
+        if has_changed
+            && is_there
+            && answer.is_some()
+            && let Some(session) = &mut self.shard.local.mqtt.client(slot).session
+        {
+            session.last_change = entry.operation.number;
+        }
         match (entry.operation.action, entry.then) {
             (Some(Action::Publish(publication)), then) => {
                 let origin = Source { shard: self.shard.id(), conn: slot, cid };

@@ -165,7 +165,7 @@ impl MqttHandler<'_> {
         }
         let link = self.shard.local.mqtt.link(account);
         link.sessions += 1;
-        let session = Session { store: link.store, number: answer.session, next: 0, stamp: 0 };
+        let session = Session { store: link.store, number: answer.session, next: 0, stamp: 0, last_change: 0 };
         let client = self.shard.local.mqtt.client(slot);
         (client.session, client.will) = (Some(session), None);
         client.window.leave_ids_to_queue();

@@ -129,6 +129,8 @@ struct Session {
     /// Of the next message of its queue, and the stamp of the one before.
     next: u64,
     stamp: u32,
+    /// The last operation that has changed its filters.
+    last_change: u64,
 }
 
 /// What a client has waiting in its link.

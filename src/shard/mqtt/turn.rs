@@ -289,6 +289,7 @@ impl Local {
                 next: it.next,
                 open_max,
                 stamp: it.stamp,
+                last_change: it.last_change,
             }));
             self.fetch_again(slot);
         }

@@ -174,6 +174,9 @@ pub(crate) struct Attachment {
     /// The [stamp](Delivery::stamp) of the last of them.
     #[prost(fixed32, tag = 5)]
     pub(crate) stamp: u32,
+    /// The last operation that has changed its filters. A restored volume may be from before that.
+    #[prost(uint64, tag = 6)]
+    pub(crate) last_change: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -145,9 +145,11 @@ impl SessionStore {
         round.is_pinged |= frame.is_ping;
         round.operations.extend(frame.operations);
         link.record.exceptions.retain(|number, _| *number >= frame.oldest);
+        let done = link.record.done;
         self.links.activate(id);
-        for Attachment { cid, session, next, open_max, stamp } in frame.attachments {
-            let own = self.sessions.get(session).filter(|it| it.owner == (id, cid) && it.is_connected);
+        for Attachment { cid, session, next, open_max, stamp, last_change } in frame.attachments {
+            let own =
+                self.sessions.get(session).filter(|it| it.owner == (id, cid) && it.is_connected && last_change <= done);
             let last = next.checked_sub(1).and_then(|nth| self.sessions.stamp_of(session, nth));
             if own.is_some_and(|it| it.queue.agrees_with(next, open_max)) && last.is_none_or(|last| last == stamp) {
                 self.attach(session, next);

@@ -67,7 +67,13 @@ impl Work<'_, '_> {
                 self.disconnect(session, disconnect);
                 Outcome::Done
             }
-            Some(Action::Change(change)) => self.change_filters(session, change),
+            Some(Action::Change(change)) => {
+                let outcome = self.change_filters(session, change);
+                if outcome == Outcome::Done && number > self.link(link).record.done {
+                    self.note_done(link, number);
+                }
+                outcome
+            }
             Some(Action::Release(packet_id)) => self.release(Key::Unreleased(session, *packet_id as u16)),
             Some(Action::Claim(packet_id)) => {
                 let record = self.read::<Unreleased>(Key::Unreleased(session, *packet_id as u16));
