@@ -29,6 +29,8 @@ pub(super) struct Links {
     by_id: BTreeMap<u64, Link>,
     /// Those that may have something to do.
     pub(super) active: BTreeSet<u64>,
+    /// Sessions whose connections are ahead of a restored volume.
+    refused: Vec<u32>,
     /// None has been silent for long before this.
     review_at: Option<Tick>,
 }
@@ -148,12 +150,13 @@ impl SessionStore {
         let done = link.record.done;
         self.links.activate(id);
         for Attachment { cid, session, next, open_max, stamp, last_change } in frame.attachments {
-            let own =
-                self.sessions.get(session).filter(|it| it.owner == (id, cid) && it.is_connected && last_change <= done);
+            let own = self.sessions.get(session).filter(|it| it.owner == (id, cid) && it.is_connected);
             let last = next.checked_sub(1).and_then(|nth| self.sessions.stamp_of(session, nth));
-            if own.is_some_and(|it| it.queue.agrees_with(next, open_max)) && last.is_none_or(|last| last == stamp) {
+            let agrees = last_change <= done && last.is_none_or(|last| last == stamp);
+            if own.is_some_and(|it| agrees && it.queue.agrees_with(next, open_max)) {
                 self.attach(session, next);
             } else {
+                self.links.refused.extend(own.map(|_| session));
                 self.displace((id, cid));
             }
         }
@@ -204,6 +207,13 @@ impl Work<'_, '_> {
         let (letter, pending) = (Letter::publication(self.store.carrier, &to), self.store.pending);
         for piece in pieces {
             self.writer.agenda.answers.push_message(self.context, self.of, pending, &letter, b"", &piece);
+        }
+    }
+
+    /// Comes before any operation: those would hide why, and the frame that closes the connections may get lost.
+    pub(super) fn disconnect_refused(&mut self) {
+        for number in std::mem::take(&mut self.store.links.refused) {
+            self.disconnect(number, &Disconnect { sends_will: true, expiry_s: None });
         }
     }
 

@@ -212,6 +212,7 @@ impl Work<'_, '_> {
         if !self.load() {
             return None;
         }
+        self.disconnect_refused();
         self.expire_links();
         self.run_session_timers();
         let active = std::mem::take(&mut self.store.links.active);
