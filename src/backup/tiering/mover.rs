@@ -38,6 +38,7 @@ struct Mover<'a> {
     streams: HashMap<Key, Tracked>,
     /// That of some stream of this server that has had objects, whether it is led here or not.
     witness: Option<Folder>,
+    check: anchor::Check,
     queue: VecDeque<Key>,
     steps: JoinSet<(Key, Result<Done>)>,
     sweeps: Sweeps,
@@ -72,10 +73,21 @@ enum Done {
 
 /// Never returns. Dropping it ends all work.
 pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: Arc<Policies>, interval: Duration) {
-    let (context, (streams, witness, queue, steps, sweeps)) = (Rc::new(context), Default::default());
+    let (context, (streams, witness, check, queue, steps, sweeps)) = (Rc::new(context), Default::default());
     let (survey_failure, read_failure) = (None, None);
-    let mut mover =
-        Mover { context, shared, policies, streams, witness, queue, steps, sweeps, survey_failure, read_failure };
+    let mut mover = Mover {
+        context,
+        shared,
+        policies,
+        streams,
+        witness,
+        check,
+        queue,
+        steps,
+        sweeps,
+        survey_failure,
+        read_failure,
+    };
     let ((sender, mut asked), mut reads, indexes) =
         (mpsc::unbounded_channel(), JoinSet::new(), Rc::new(Indexes::default()));
     let (context, mut next_survey) = (mover.context.clone(), Instant::now());
@@ -97,6 +109,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
             Some(read) = reads.join_next() => mover.end_read(read.expect("no read is aborted")),
             Some(step) = mover.steps.join_next() => mover.end_step(step.expect("no step is aborted")),
             _ = mover.sweeps.end_next(shared) => (),
+            () = mover.check.end(shared) => (),
         }
         while mover.steps.len() < STEPS_MAX
             && let Some(key) = mover.queue.pop_front()
@@ -128,6 +141,7 @@ impl Mover<'_> {
         self.sweeps.begin(&self.context, sources, &here.iter().collect::<Vec<_>>());
         let own = all.iter().filter_map(|(_, surveyed, _)| surveyed.folder.as_deref());
         self.witness = fastrand::choice(Vec::from_iter(own)).and_then(Folder::of_tier);
+        self.check.begin(&self.context, self.witness.as_ref());
         self.take_streams(all);
         Ok(())
     }
@@ -226,8 +240,13 @@ impl Mover<'_> {
     fn report(&mut self) {
         self.read_failure.take_if(|(_, at)| at.elapsed() >= READ_FAILURE_LASTS);
         let timed = self.read_failure.iter().chain(self.streams.values().flat_map(|tracked| &tracked.failure));
-        let failure =
-            self.survey_failure.iter().chain(timed.map(|(text, _)| text)).chain(self.sweeps.failures()).next();
+        let failure = self
+            .survey_failure
+            .iter()
+            .chain(timed.map(|(text, _)| text))
+            .chain(self.sweeps.failures())
+            .chain(self.check.failure())
+            .next();
         let progress = Progress {
             covered: Instant::now(),
             pending_streams: self.streams.values().filter(|tracked| tracked.led.is_due).count(),
