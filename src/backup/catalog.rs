@@ -3,14 +3,14 @@
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::archive::Archive;
-use super::names::{Folder, PointKind, Protocol};
+use super::names::{Folder, PointKind, PointName, Protocol};
 use super::point::Point;
 use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::stream::Live;
 
-/// Folders that are looked into at once.
-const REQUESTS_MAX: usize = 32;
+/// Folders or points that are looked into at once.
+pub(super) const REQUESTS_MAX: usize = 32;
 
 /// Which streams are wanted. What is `None` may be any.
 #[derive(Clone, Debug, Default)]
@@ -85,10 +85,7 @@ impl Catalog {
         let Some(&name) = earlier.iter().rfind(|name| name.kind == PointKind::Complete) else {
             return Ok(Self { unfinished: usize::from(!earlier.is_empty() && !is_deleted), ..Self::default() });
         };
-        let read = archive.point(&folder, name).await.and_then(|(point, _)| {
-            Ok((Live::decode(&point.live).ok_or_else(|| Error::Damaged(folder.point(name)))?, point))
-        });
-        let (live, point) = match read {
+        let (point, live) = match read_point(archive, &folder, name).await {
             Ok(read) => read,
             Err(error @ Error::Failed(_)) => return Err(error),
             Err(error) => return Ok(Self { unreadable: vec![error], ..Self::default() }),
@@ -98,4 +95,10 @@ impl Catalog {
             Found { folder, time: name.time, point, live, first_time: times[0], points: times.len(), is_deleted };
         Ok(Self { streams: vec![found], ..Self::default() })
     }
+}
+
+pub(super) async fn read_point(archive: &Archive, folder: &Folder, name: PointName) -> Result<(Point, Live)> {
+    let (point, _) = archive.point(folder, name).await?;
+    let live = Live::decode(&point.live).ok_or_else(|| Error::Damaged(folder.point(name)))?;
+    Ok((point, live))
 }

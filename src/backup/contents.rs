@@ -32,12 +32,14 @@ pub(crate) struct Contents<'a> {
     done: usize,
     ahead: VecDeque<JoinHandle<Result<Vec<u8>>>>,
     messages: u64,
+    /// That of the last one. The chunks of a [rewound](super::rewind) stream overlap.
+    last_seq: u64,
 }
 
 impl<'a> Contents<'a> {
     pub(crate) fn new(archive: &'a Rc<Archive>, found: &'a Found) -> Self {
         let objects = found.point.objects().copied().collect();
-        Self { archive, found, objects, done: 0, ahead: VecDeque::new(), messages: 0 }
+        Self { archive, found, objects, done: 0, ahead: VecDeque::new(), messages: 0, last_seq: 0 }
     }
 
     /// What all calls of [`Contents::next`] return together.
@@ -62,10 +64,10 @@ impl<'a> Contents<'a> {
         while !reader.rest().is_empty() {
             if is_part {
                 take(Entry::Item(read_item(&mut reader).map_err(damaged)?));
-            } else if let Some(message) =
-                Some(read_message(&mut reader).map_err(damaged)?).filter(|it| live.contains(it.seq))
+            } else if let Some(message) = Some(read_message(&mut reader).map_err(damaged)?)
+                .filter(|it| it.seq > self.last_seq && live.contains(it.seq))
             {
-                self.messages += 1;
+                (self.messages, self.last_seq) = (self.messages + 1, message.seq);
                 take(Entry::Message(message));
             }
         }

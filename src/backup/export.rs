@@ -16,7 +16,7 @@ use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use crate::storage::log::{Message, StreamId};
-use crate::storage::shared::{Description, Identity, Item};
+use crate::storage::shared::{Description, Identity, Item, Tie};
 use crate::storage::store::Hold;
 use crate::storage::stream::{Live, State};
 
@@ -46,6 +46,8 @@ pub(crate) enum Task {
         anchor: u64,
         answer: Answer<Capture>,
     },
+    /// Asked behind a capture, they cover all that has left the stream until then.
+    Ties(Place, Answer<Vec<Tie>>),
     /// The next of the held messages with these numbers.
     Read(Place, Hold, RangeInclusive<u64>, Answer<Slice>),
     Tier(TierTask),

@@ -35,6 +35,7 @@ pub(crate) mod export;
 pub(crate) mod names;
 mod object;
 pub(crate) mod point;
+pub(crate) mod rewind;
 mod scheduler;
 mod sweeper;
 mod sweeps;

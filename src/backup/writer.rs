@@ -126,6 +126,7 @@ impl Chain {
         let begun = Instant::now();
         let (Capture { description, fingerprint, state, live, hold, .. }, mut chunks) =
             self.capture(context, stream).await?;
+        let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
         let time = now().max(self.newest.map_or(0, |name| name.time + 1));
         let mut uploads = Uploads { context, stream, time, under_way: JoinSet::new(), bytes: 0 };
         chunks.retain(|chunk| live.count(chunk.seqs()) > 0);
@@ -148,7 +149,7 @@ impl Chain {
             fingerprint,
             chunks,
             parts,
-            ties: description.ties,
+            ties,
         };
         // A partial point is replaced by its child.
         let partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);

@@ -21,6 +21,7 @@ pub mod info;
 mod json;
 pub(crate) mod jwt;
 pub(crate) mod message;
+pub(crate) mod moves;
 pub mod mqtt;
 pub mod parser;
 pub(crate) mod s2;

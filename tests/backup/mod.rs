@@ -4,6 +4,7 @@ mod bucket;
 mod channels;
 mod cluster;
 mod faults;
+mod moves;
 mod streams;
 mod tiering;
 

@@ -1,8 +1,6 @@
 //! What is restored is what there was, and no more is written or kept than that takes.
 
-use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use super::{Archive, Origin, back_up};
 use crate::operation::metrics::Metrics;
@@ -14,7 +12,7 @@ fn metric(origin: &Origin, name: &str) -> u64 {
 }
 
 /// The number of the next message for a consumer.
-fn fetch(api: &mut JsApi, stream: &str, consumer: &str, acks: bool) -> u64 {
+pub(super) fn fetch(api: &mut JsApi, stream: &str, consumer: &str, acks: bool) -> u64 {
     api.0.send(format!("PUB $JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer} _JS 1\r\n1\r\n"));
     let reply = api.0.next_msg().reply.expect("a delivery");
     if acks {
@@ -170,7 +168,7 @@ fn a_consumer_that_is_older_than_the_limits_of_its_stream_comes_back_without_the
     assert_eq!(config(&mut archive.restored("")), config(&mut origin));
 }
 
-fn terminate_next(api: &mut JsApi) {
+pub(super) fn terminate_next(api: &mut JsApi) {
     api.0.send("PUB $JS.API.CONSUMER.MSG.NEXT.JOBS.worker _JS 1\r\n1\r\n");
     let reply = api.0.next_msg().reply.expect("a delivery");
     api.0.publish(&reply, "+TERM");
@@ -194,43 +192,4 @@ fn an_account_whose_dead_letters_have_used_up_its_overdraft_comes_back_under_the
     let mut target = Origin::start_with(text);
     archive.run(&format!("restore --server {}", target.server.url()), 0);
     assert_eq!(["JOBS", "FAILED"].map(|name| target.api.messages(name)), [9, 2]);
-}
-
-#[test]
-fn an_origin_that_is_behind_its_mirror_gives_no_number_again_and_a_queue_names_its_time() {
-    let archive = Archive::directory();
-    let mut origin = Origin::start(&archive, "");
-    origin.create("O", &json!({}));
-    origin.api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}}));
-    origin.create("JOBS", &json!({"retention": "workqueue"}));
-    origin.api.create_consumer("JOBS", "worker", &json!({"metadata": {"leat.dead_letter": "FAILED"}}));
-    ["O", "JOBS"].into_iter().for_each(|name| origin.api.store(name, 1));
-    back_up(&origin.server);
-    origin.create("FAILED", &json!({"metadata": {"leat.dead_letters": "true"}}));
-    back_up(&origin.server);
-    let first = archive.objects("points");
-    origin.api.store("O", 4);
-    terminate_next(&mut origin.api);
-    wait_until("all has moved", TIMEOUT, || origin.api.messages("M") == 5 && origin.api.messages("JOBS") == 0);
-    origin.restart();
-    origin.api.store("JOBS", 1);
-    back_up(&origin.server);
-    // The server of these two has not come to its second round.
-    for path in archive.objects("points").into_iter().filter(|path| !first.contains(path)) {
-        let is_of =
-            |name| path.to_string_lossy().contains(&HEXLOWER.encode(&Sha256::digest(format!("{name} $G"))[..16]));
-        if is_of("O") || is_of("FAILED") {
-            std::fs::remove_file(path).expect("a file");
-        }
-    }
-    let mut target = Origin::start_with("jetstream { store_dir: store }");
-    let line = format!("restore --server {}", target.server.url());
-    let said = archive.run(&line, 0);
-    target.api.store("O", 1);
-    wait_until("the mirror goes on", TIMEOUT, || target.api.messages("M") == 6);
-    let time = said.split_once("given to FAILED after ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
-    target.api.expect("STREAM.DELETE.JOBS", &Value::Null);
-    archive.run(&format!("{line} --stream JOBS --at {time} --without-consumers"), 0);
-    let state = target.api.stream_state("JOBS");
-    assert_eq!([&state["messages"], &state["consumer_count"]], [1, 0]);
 }

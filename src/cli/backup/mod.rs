@@ -4,6 +4,7 @@ mod arguments;
 mod channels;
 mod now;
 mod restore;
+mod setback;
 mod show;
 mod streams;
 mod ties;

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::Progress;
+use super::setback::{Remedy, Setback};
 use super::show::{STREAMS_MAX, summary};
 use super::ties::Ties;
 use crate::backup::archive::Archive;
@@ -35,6 +36,13 @@ pub(super) struct Shape {
     pub(super) drops_consumers: bool,
     /// The server ends with the restore.
     pub(super) is_offline: bool,
+}
+
+/// What the consumers of one stream have to be fitted to.
+#[derive(Clone, Copy)]
+struct Consumers<'a> {
+    replicas: u64,
+    setback: Option<&'a Setback>,
 }
 
 pub(super) async fn restore_all(
@@ -74,35 +82,46 @@ async fn restore(
     let replicas = shape.replicas.map_or(former, u64::from);
     config["num_replicas"] = replicas.into();
     config.as_object_mut().filter(|_| shape.drops_placement).map(|members| members.remove("placement"));
-    let begun = retry(async |limit| match client.find_stream(&point.name).await? {
-        Some(info) if info.created.0 == Some(point.created) => Ok(None),
-        Some(_) => Err("another stream has that name".into()),
-        None => Restore::begin(client, &point.name, &config, limit).await.map(Some),
+    let remedy = Remedy::find(archive, found, ties, &config).await;
+    let begun = retry(async |limit| match (client.find_stream(&point.name).await?, &remedy) {
+        (Some(info), _) if info.created.0 == Some(point.created) => Ok(None),
+        (Some(_), _) => Err("another stream has that name".into()),
+        (None, Ok(_)) => Restore::begin(client, &point.name, &config, limit).await.map(Some),
+        (None, Err(error)) => Err(error.clone()),
     });
     let Some(restore) = begun.await? else {
         progress.bar.inc(Contents::bytes(found));
         return Ok("it is there already, and is left as it is".to_owned());
     };
-    if let Err(error) =
-        send(&restore, archive, found, ties.last_seq(found), (!shape.drops_consumers).then_some(replicas), progress)
-            .await
-    {
+    let (setback, remark) = match remedy? {
+        Remedy::Needless => (None, String::new()),
+        Remedy::Setback(setback, remark) => (Some(setback), remark),
+        Remedy::Impossible(remark) => (None, remark),
+    };
+    let setback = setback.as_deref();
+    let sent = setback.and_then(|it| it.found.as_ref()).unwrap_or(found);
+    progress.bar.inc_length(Contents::bytes(sent).saturating_sub(Contents::bytes(found)));
+    let consumers = (!shape.drops_consumers).then_some(Consumers { replicas, setback });
+    let explain = |error| match setback {
+        Some(setback) => setback.explain(error),
+        None => error,
+    };
+    if let Err(error) = send(&restore, archive, sent, ties.last_seq(found), consumers, progress).await {
         restore.cancel().await;
-        return Err(error);
+        return Err(explain(error));
     }
-    restore.end(CHUNK_TIMEOUT).await?;
+    restore.end(CHUNK_TIMEOUT).await.map_err(explain)?;
     let change =
         if replicas == former { String::new() } else { format!("; its replicas were {former}, and are {replicas}") };
-    Ok(format!("restored: {}{change}{}", summary(found), ties.warnings(found)))
+    Ok(format!("restored: {}{change}{remark}", summary(sent)))
 }
 
-/// Consumers are left out without `replicas`.
 async fn send(
     restore: &Restore<'_>,
     archive: &Rc<Archive>,
     found: &Found,
     last_seq: u64,
-    replicas: Option<u64>,
+    consumers: Option<Consumers<'_>>,
     progress: &Progress,
 ) -> Result<()> {
     let (mut writer, mut contents, point) =
@@ -113,7 +132,7 @@ async fn send(
         json!({"last_seq": last_seq, "last_ts": last_ts, "created": created, "positions": positions}).to_string();
     writer.add(&ArchiveEntry { name: STATE, payload: state.as_bytes(), ..ArchiveEntry::default() });
     loop {
-        let next = contents.next(|entry| add(&mut writer, entry, replicas));
+        let next = contents.next(|entry| add(&mut writer, entry, consumers));
         match timeout(KEEP_ALIVE, next).await.unwrap_or(Ok(Some(0)))? {
             Some(bytes) => progress.bar.inc(bytes),
             None => break,
@@ -126,11 +145,11 @@ async fn send(
     restore.send(&writer.take(writer.ready()), CHUNK_TIMEOUT).await
 }
 
-fn add(writer: &mut ArchiveWriter, entry: Entry<'_>, replicas: Option<u64>) {
+fn add(writer: &mut ArchiveWriter, entry: Entry<'_>, consumers: Option<Consumers<'_>>) {
     match entry {
-        Entry::Item(item) if item.name.starts_with(CONSUMERS) && replicas.is_none() => {}
+        Entry::Item(item) if item.name.starts_with(CONSUMERS) && consumers.is_none() => {}
         Entry::Item(Item { name, key, value }) => {
-            let changed = name.starts_with(CONSUMERS).then(|| with_replicas_of_stream(value, replicas?)).flatten();
+            let changed = name.starts_with(CONSUMERS).then(|| consumers?.adapt(name, value)).flatten();
             writer.add(&ArchiveEntry {
                 name,
                 headers: key,
@@ -145,12 +164,17 @@ fn add(writer: &mut ArchiveWriter, entry: Entry<'_>, replicas: Option<u64>) {
     }
 }
 
-/// A consumer that has named another number than its stream gets would be refused.
-fn with_replicas_of_stream(consumer: &[u8], replicas: u64) -> Option<Vec<u8>> {
-    let mut consumer: Value = serde_json::from_slice(consumer).ok()?;
-    let own = consumer
-        .pointer_mut("/config/num_replicas")
-        .filter(|own| own.as_u64().is_some_and(|own| own > 0 && own != replicas))?;
-    *own = 0.into();
-    Some(consumer.to_string().into_bytes())
+impl Consumers<'_> {
+    /// The changed entry of one; `None` if it stays as it is.
+    fn adapt(self, name: &[u8], entry: &[u8]) -> Option<Vec<u8>> {
+        let mut consumer: Value = serde_json::from_slice(entry).ok()?;
+        // One that has named another number than its stream gets would be refused.
+        let own = consumer.pointer("/config/num_replicas").and_then(Value::as_u64);
+        let has_other_replicas = own.is_some_and(|own| own > 0 && own != self.replicas);
+        if has_other_replicas {
+            consumer["config"]["num_replicas"] = 0.into();
+        }
+        self.setback.inspect(|setback| setback.apply(name, &mut consumer));
+        (has_other_replicas || self.setback.is_some()).then(|| consumer.to_string().into_bytes())
+    }
 }

@@ -1,43 +1,42 @@
 //! Streams that feed each other, and whose points are of different moments.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
-
-use serde_json::Value;
+use std::collections::{HashMap, HashSet};
 
 use crate::backup::catalog::Found;
-use crate::jetstream::api::time::WireTime;
+use crate::backup::point::Point;
+use crate::storage::shared::{Tie, TieKind};
+
+/// A stream whose point is so much later than a tie, by whichever clock, is not behind: it was set back itself.
+const CLOCK_SKEW_NS: i64 = 60_000_000_000;
 
 /// Those among the streams of one account that are restored together.
 pub(super) struct Ties<'a> {
+    by_name: HashMap<&'a str, &'a Found>,
     /// By origin: the last number that was copied from it.
     copied: HashMap<&'a str, u64>,
-    /// By stream: the times and names of those that may lack messages which have left it for them.
-    behind: HashMap<&'a str, BTreeSet<(i64, &'a str)>>,
     /// Of dead letters.
     targets: HashSet<&'a str>,
 }
 
 impl<'a> Ties<'a> {
     pub(super) fn among(all: &[&'a Found]) -> Self {
-        let by_name = HashMap::<_, _>::from_iter(all.iter().map(|found| (&*found.point.name, *found)));
-        let mut ties = Self { copied: HashMap::new(), behind: HashMap::new(), targets: HashSet::new() };
-        for (found, tie) in all.iter().flat_map(|found| found.point.ties.iter().map(move |tie| (*found, tie))) {
-            // A stream that is younger than the tie is not the one that was meant.
-            let other = by_name.get(&*tie.stream).filter(|it| it.point.created < tie.time.unwrap_or(found.time));
-            let Some(&other) = other else { continue };
-            let (giver, taker, may_lack) = if tie.is_origin {
-                ties.copied.entry(&tie.stream).and_modify(|seq| *seq = tie.seq.max(*seq)).or_insert(tie.seq);
-                let has_gaps = other.live.count(tie.seq + 1..=u64::MAX) < other.live.last().saturating_sub(tie.seq);
-                (other, found, has_gaps && is_drained(other))
-            } else {
-                ties.targets.insert(&tie.stream);
-                (found, other, tie.seq > other.live.last())
-            };
-            if may_lack && taker.time < giver.time {
-                ties.behind.entry(&giver.point.name).or_default().insert((taker.time, &taker.point.name));
+        let by_name = HashMap::from_iter(all.iter().map(|found| (&*found.point.name, *found)));
+        let mut ties = Self { by_name, copied: HashMap::new(), targets: HashSet::new() };
+        for tie in all.iter().flat_map(|found| &found.point.ties) {
+            match ties.other(tie).map(|_| tie.kind()) {
+                Some(TieKind::Origin) => {
+                    ties.copied.entry(&tie.stream).and_modify(|seq| *seq = tie.seq.max(*seq)).or_insert(tie.seq);
+                }
+                Some(TieKind::DeadLetter) => _ = ties.targets.insert(&tie.stream),
+                Some(TieKind::Copy | TieKind::Redrive) | None => {}
             }
         }
         ties
+    }
+
+    /// A stream that is younger than the tie is not the one that was meant.
+    fn other(&self, tie: &Tie) -> Option<&'a Found> {
+        self.by_name.get(&*tie.stream).copied().filter(|other| other.point.created < tie.time)
     }
 
     pub(super) fn has_dead_letters(&self, found: &Found) -> bool {
@@ -49,17 +48,10 @@ impl<'a> Ties<'a> {
         found.live.last().max(self.copied.get(&*found.point.name).copied().unwrap_or(0))
     }
 
-    /// Each begins with a semicolon.
-    pub(super) fn warnings(&self, found: &Found) -> String {
-        let warning = |(time, taker): &(i64, &str)| {
-            let (taker, time) = (taker.escape_debug(), WireTime(Some(*time)).text());
-            format!("; what it has given to {taker} after {time} may be in neither; try an earlier point with --at")
-        };
-        self.behind.get(&*found.point.name).into_iter().flatten().map(warning).collect()
+    /// The ties of a point with streams that lack what it has given them.
+    pub(super) fn unmet<'b>(&self, point: &'b Point) -> impl Iterator<Item = &'b Tie> {
+        let is_behind = |tie: &Tie, taker: &Found| taker.live.last() < tie.seq && taker.time < tie.time + CLOCK_SKEW_NS;
+        let given = point.ties.iter().filter(|tie| tie.kind() != TieKind::Origin);
+        given.filter(move |tie| self.other(tie).is_some_and(|taker| is_behind(tie, taker)))
     }
-}
-
-/// Whether messages leave a stream when they are copied.
-fn is_drained(found: &Found) -> bool {
-    serde_json::from_slice::<Value>(&found.point.config).is_ok_and(|config| config["retention"] != "limits")
 }

@@ -16,6 +16,7 @@ use crate::cli::remote::client::Client;
 use crate::cli::remote::error::{Cause, Error, Result, retry};
 use crate::cli::store_tool::describe::count;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
+use crate::wire::moves::MovedTo;
 
 struct Sender<'a> {
     client: &'a Client,
@@ -47,6 +48,7 @@ struct OpenOrigin {
 #[derive(Deserialize)]
 struct PubAck {
     stream: String,
+    seq: u64,
     #[serde(default)]
     duplicate: bool,
 }
@@ -75,7 +77,7 @@ impl Sender<'_> {
                 complain(&format!("dead letter {seq}: {error}"));
                 None
             });
-            let Some(PubAck { duplicate, .. }) = ack else {
+            let Some(PubAck { stream, seq: copy, duplicate }) = ack else {
                 self.unsent += 1;
                 continue;
             };
@@ -83,7 +85,8 @@ impl Sender<'_> {
             self.duplicates += u64::from(duplicate);
             if !keeps {
                 let about = |error: Error| error.about(&format!("dead letter {seq} was sent, but not deleted"));
-                self.delete(seq).await.map_err(about)?;
+                let moved = MovedTo { stream: &stream, seq: copy, is_duplicate: duplicate };
+                self.delete(seq, moved).await.map_err(about)?;
             }
         }
         Ok(())
@@ -144,9 +147,14 @@ impl Sender<'_> {
         ack.await.map(Some).inspect_err(|_| *origin = closed)
     }
 
-    async fn delete(&self, seq: u64) -> Result<()> {
+    async fn delete(&self, seq: u64, moved: MovedTo<'_>) -> Result<()> {
         let (call, body) = (format!("STREAM.MSG.DELETE.{}", self.stream), json!({ "seq": seq, "no_erase": true }));
-        match self.client.call::<IgnoredAny>(&call, &body).await {
+        let (subject, headers) = (format!("$JS.API.{call}"), format!("NATS/1.0\r\n{}\r\n", moved.line()));
+        let deleted = retry(async |limit| {
+            let answer = self.client.request(&subject, &headers, body.to_string().as_bytes(), limit).await?;
+            self.client.read_answer::<IgnoredAny>(&call, &answer.payload)
+        });
+        match deleted.await {
             // It may be gone already, for which servers have no error code of its own.
             Err(error @ Error { cause: Cause::Refused(_), .. }) => {
                 let next = retry(async |limit| self.client.message_from(self.stream, seq, limit).await).await?;

@@ -2,10 +2,12 @@
 
 use super::mqtt::archive::note_item;
 use super::{Context, Home};
+use crate::base::clock::Time;
 use crate::jetstream::api::archive::CONSUMERS;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::storage::log::StreamId;
-use crate::storage::shared::{Description, Identity, Item};
+use crate::storage::shared::{Description, Identity, Item, Tie};
+use crate::storage::store::Store;
 
 impl Home {
     /// See [`JetStream::identify`](crate::jetstream::JetStream::identify).
@@ -36,15 +38,17 @@ impl Home {
         let mut records = entry.config.is_session_store().then(|| self.mqtt.notes.freeze(&context.store, of));
         let records = std::iter::from_fn(move || records.as_mut()?.pop().map(|(key, value)| note_item(key, value)));
         let positions = entry.intake.sourcers.positions(context.draft(of).last_seq());
-        let targets = self.consumers.queues.movers.details.ties(&context.store, of);
         const PLAIN: &str = "plain strings and numbers always serialise";
         Some(Description {
             created: entry.shown_created(),
             config: serde_json::to_vec(&self.archived_config(context, of)).expect(PLAIN),
             positions: serde_json::to_vec(&positions).expect(PLAIN),
-            ties: entry.intake.sourcers.ties().chain(targets).collect(),
             items: Box::new(consumers.chain(records.flatten())),
         })
+    }
+
+    pub(in crate::jetstream) fn ties(&self, now: Time, store: &Store, of: StreamId) -> Option<Vec<Tie>> {
+        Some(self.streams.get(of)?.intake.sourcers.ties(now).chain(self.consumers.ties.of_stream(store, of)).collect())
     }
 
     /// A stream that keeps all messages for consumers that it lacks must not drop them when it is restored.

@@ -24,8 +24,10 @@ use crate::jetstream::api::requests::{DeleteMessageRequest, GetRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Outbox, Source};
 use crate::storage::log::{Message, Pending, StreamId};
+use crate::storage::shared::TieKind;
 use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
 use crate::storage::stream::Refused;
+use crate::wire::moves::MovedTo;
 
 /// A client is not read while its gets wait behind so many.
 const WAITING_GETS_MAX: usize = 1024;
@@ -286,7 +288,11 @@ impl Home {
             return Err(errors::BAD_REQUEST);
         }
         let request: DeleteMessageRequest = raw.read(context.server)?;
-        self.remove_message(context, &raw.requester(), raw.stream(&self.streams)?, request.seq, !request.no_erase);
+        let of = raw.stream(&self.streams)?;
+        if let Some(moved) = MovedTo::read(raw.passed.headers) {
+            self.consumers.ties.note(context, of, TieKind::Redrive, moved);
+        }
+        self.remove_message(context, &raw.requester(), of, request.seq, !request.no_erase);
         Ok(())
     }
 

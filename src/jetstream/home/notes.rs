@@ -1,11 +1,13 @@
 //! What the store remembers of streams beside their messages: when schedules are due, how far sources are copied, why
-//! workers have terminated dead letters, and the sessions of MQTT.
+//! workers have terminated dead letters, which streams have taken its messages, and the sessions of MQTT.
 //!
 //! Each kind has one set of the store for all streams in files. A key is the stream's number, eight bytes with the most
 //! significant first, and a name. One more key tells which kind the set is of.
 //!
 //! A replica keeps all its notes in its own set, which is replicated with it, also if it is in memory. There a key begins
 //! with eight bytes that tell the kind.
+
+use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
@@ -21,6 +23,14 @@ pub(super) struct Notes {
     identity: &'static [u8],
     /// Created with the first note.
     set: Option<StreamId>,
+}
+
+/// Notes that a stream in memory has too, and that are left out while the disk is full.
+#[derive(Debug)]
+pub(super) struct LastingNotes {
+    pub(super) stored: Notes,
+    /// Of the streams in memory that are not replicated.
+    unstored: BTreeMap<StreamId, BTreeMap<Vec<u8>, Vec<u8>>>,
 }
 
 impl Notes {
@@ -176,6 +186,60 @@ impl Notes {
             });
         }
         self.place(&context.store, of)
+    }
+}
+
+impl LastingNotes {
+    pub(super) fn open(store: &Store, identity: &'static [u8]) -> Self {
+        Self { stored: Notes::open(store, identity), unstored: BTreeMap::new() }
+    }
+
+    pub(super) fn unwritten(identity: &'static [u8]) -> Self {
+        Self { stored: Notes::unwritten(identity), unstored: BTreeMap::new() }
+    }
+
+    pub(super) fn get<'a>(&'a self, store: &'a Store, of: StreamId, name: &[u8]) -> Option<&'a [u8]> {
+        self.stored.get(store, of, name).or_else(|| Some(self.unstored.get(&of)?.get(name)?))
+    }
+
+    /// Those whose names begin with `start`, which is left out.
+    pub(super) fn under<'a>(
+        &'a self,
+        store: &'a Store,
+        of: StreamId,
+        start: &'a [u8],
+    ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let unstored = self.unstored.get(&of).into_iter().flat_map(|unstored| unstored.range(start.to_vec()..));
+        let unstored = unstored.map_while(move |(name, value)| Some((name.strip_prefix(start)?, &value[..])));
+        self.stored.under(store, of, start).chain(unstored)
+    }
+
+    pub(super) fn write(&mut self, context: &mut Context<'_>, of: StreamId, name: Vec<u8>, value: &[u8]) {
+        if !context.is_replica(of) && context.draft(of).config().is_memory() {
+            self.unstored.entry(of).or_default().insert(name, value.to_vec());
+        } else if context.store.has_room_for_consumer(of, value.len(), 0) {
+            self.stored.write(context, of, &name, Some(value));
+        }
+    }
+
+    pub(super) fn delete(&mut self, context: &mut Context<'_>, of: StreamId, name: &[u8]) {
+        self.unstored.get_mut(&of).map(|unstored| unstored.remove(name));
+        if self.stored.get(&context.store, of, name).is_some() {
+            self.stored.write(context, of, name, None);
+        }
+    }
+
+    /// Those of a plain stream as values of the replica that it becomes.
+    pub(super) fn take_for_replica(&mut self, store: &Store, of: StreamId) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let unstored = self.unstored.remove(&of).unwrap_or_default();
+        let all = self.stored.of_stream(store, of).chain(unstored.iter().map(|(name, value)| (&name[..], &value[..])));
+        all.map(|(name, value)| self.stored.for_replica(name, value)).collect()
+    }
+
+    /// A stream is deleted.
+    pub(super) fn forget_stream(&mut self, context: &mut Context<'_>, of: StreamId) {
+        self.unstored.remove(&of);
+        self.stored.retain(context, of, |_| false);
     }
 }
 

@@ -476,7 +476,7 @@ impl Home {
         self.positions.notes().retain(context, of, |_| false);
         self.mqtt.close(context, self.streams.copies_tag(of), of);
         self.mqtt.notes.retain(context, of, |_| false);
-        self.consumers.queues.movers.details.forget_stream(context, of);
+        self.consumers.notes_mut().into_iter().for_each(|notes| notes.forget_stream(context, of));
         self.streams.listen_for_dead_letters(context, of);
         if let Some(account) = entry.account {
             self.forwarding.resubscribe(context, &self.streams, account, of, Some(&entry.config), None);

@@ -6,7 +6,8 @@ use crate::jetstream::cluster::Mode;
 use crate::jetstream::home::{Context, StoreView};
 use crate::shard::service::Outbox;
 use crate::storage::log::StreamId;
-use crate::storage::shared::{Description, Identity, SharedLog};
+use crate::storage::shared::{Description, Identity, SharedLog, Tie};
+use crate::storage::store::Store;
 
 /// The streams of a cluster, behind something that changes whenever one comes or goes.
 pub(in crate::jetstream) type Inventory<'a> = ((u64, usize), Box<dyn Iterator<Item = Identity> + 'a>);
@@ -28,6 +29,10 @@ impl JetStream {
 
     pub(crate) fn suits_tiering(&self, log: usize, of: StreamId) -> bool {
         self.homes[log].suits_tiering(of)
+    }
+
+    pub(crate) fn ties(&self, now: &Clock, log: usize, store: &Store, of: StreamId) -> Option<Vec<Tie>> {
+        self.homes[log].ties(now.time(), store, of)
     }
 
     pub(crate) fn describe(&self, now: &Clock, place: usize, log: &mut SharedLog, of: StreamId) -> Option<Description> {

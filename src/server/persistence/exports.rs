@@ -12,7 +12,7 @@ use crate::base::clock::Clock;
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::StreamId;
-use crate::storage::shared::{Description, Identity, SharedLog};
+use crate::storage::shared::{Description, Identity, SharedLog, Tie};
 use crate::storage::store::{Got, Hold, StateQuery, Store};
 use crate::storage::stream::Lookup;
 use crate::streaming::Streaming;
@@ -94,6 +94,10 @@ impl Exports {
                 };
                 let job = Capturing { description, fingerprint, after, anchor, query: StateQuery::default(), answer };
                 self.jobs.push_back((place, Job::Capture(Box::new(job))));
+            }
+            Task::Ties(place, answer) => {
+                let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
+                let _ = answer.send(ties.ok_or_else(|| GONE.to_owned()));
             }
             Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(GONE.to_owned())),
             Task::Read(place, mut hold, seqs, answer) => {
@@ -239,6 +243,13 @@ impl Services<'_> {
         let (protocol, identity, revision) = self.identify(place)?;
         let fingerprint = revision.and_then(|revision| fingerprint(&self.logs[place.log].store, place.of, revision));
         Some(Listed { place, protocol, identity, fingerprint })
+    }
+
+    fn ties(&self, place @ Place { log, of, .. }: Place) -> Option<Vec<Tie>> {
+        match self.identify(place)? {
+            (Protocol::Streaming, ..) => Some(Vec::new()),
+            (Protocol::JetStream, ..) => self.jetstream?.ties(self.now, log, &self.logs[log].store, of),
+        }
     }
 
     fn describe(&mut self, Place { log, of, .. }: Place) -> Option<Description> {

@@ -155,7 +155,7 @@ impl Copy {
         while let Some((key, copier)) = self.copiers.iter().find(|(_, copier)| copier.due() <= now) {
             // Looking for room every few milliseconds would take most of the time of a run.
             let has_room = self.full_until - now > 50 * super::MILLISECOND || self.full_until <= now;
-            let log = LogState { is_committed: self.is_committed(copier.after()), has_room };
+            let log = LogState { is_committed: self.is_committed(copier.after()), has_room, last_seq: 0 };
             self.act(now, *key, |copier, out| copier.tick(now, log, out));
         }
         self.copiers.values().map(Copier::due).fold(self.flush_at.unwrap_or(Tick::MAX), Tick::min)

@@ -18,7 +18,6 @@ pub(crate) struct Description {
     /// Both are JSON, or empty.
     pub(crate) config: Vec<u8>,
     pub(crate) positions: Vec<u8>,
-    pub(crate) ties: Vec<Tie>,
     /// In an order that stays from one time to the next. Another thread goes through them.
     pub(crate) items: Box<dyn Iterator<Item = Item> + Send>,
 }
@@ -30,12 +29,24 @@ pub(crate) struct Tie {
     pub(crate) stream: String,
     #[prost(uint64, tag = 2)]
     pub(crate) seq: u64,
-    /// It has copied that message. Otherwise it has put a dead letter there.
-    #[prost(bool, tag = 3)]
-    pub(crate) is_origin: bool,
-    /// When that was, if it may be long ago.
-    #[prost(int64, optional, tag = 4)]
-    pub(crate) time: Option<Time>,
+    #[prost(enumeration = "TieKind", tag = 3)]
+    pub(crate) kind: i32,
+    /// The other one had got there by then.
+    #[prost(int64, tag = 4)]
+    pub(crate) time: Time,
+}
+
+/// What the other stream of a [`Tie`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum TieKind {
+    /// It has taken dead letters of this one.
+    DeadLetter = 0,
+    /// This one copies it.
+    Origin = 1,
+    /// It copies this one, and has acknowledged messages.
+    Copy = 2,
+    /// It has taken back dead letters, which were deleted here.
+    Redrive = 3,
 }
 
 /// A consumer, or a record of MQTT. The protocol says what it is by the `name`.

@@ -16,7 +16,7 @@ mod twins;
 
 pub(crate) use aside::{delete_set_aside, describe_superseded};
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
-pub(crate) use description::{Description, Identity, Item, Tie};
+pub(crate) use description::{Description, Identity, Item, Tie, TieKind};
 pub(crate) use local::LocalValue;
 pub(crate) use log::SharedLog;
 pub(crate) use meta::{MetaReplica, MetaWriter};

@@ -55,6 +55,22 @@ impl Live {
         self.last >= earlier.last && gone.all(|seqs| self.count(seqs) == 0)
     }
 
+    /// Only the messages behind `seq`.
+    pub(crate) fn after(&self, seq: u64) -> Self {
+        let (first, mut deleted) = (self.first.max(seq + 1), Seqs::default());
+        self.deleted.ranges_in(first..=self.last).for_each(|seqs| deleted.insert_range(seqs));
+        Self { first, last: self.last, deleted }
+    }
+
+    /// Adds the messages of `later`, which all have higher numbers.
+    pub(crate) fn extend(&mut self, later: &Self) {
+        if later.first > self.last + 1 {
+            self.deleted.insert_range(self.last + 1..=later.first - 1);
+        }
+        later.deleted.ranges_in(later.first..=later.last).for_each(|seqs| self.deleted.insert_range(seqs));
+        self.last = later.last;
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         [self.first, self.last].into_iter().for_each(|number| put(&mut out, number));

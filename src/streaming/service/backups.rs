@@ -33,7 +33,6 @@ impl Streaming {
             created: created_at(meta),
             config: Vec::new(),
             positions: Vec::new(),
-            ties: Vec::new(),
             items: Box::new(items),
         })
     }

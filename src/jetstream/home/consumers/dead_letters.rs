@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::attempts::{Attempt, Attempts, Outcome};
 use super::term_details::TermDetails;
+use super::ties::Ties;
 use super::{ConsumerEntry, Consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
@@ -23,10 +24,12 @@ use crate::jetstream::home::{Context, Timer, Timers};
 use crate::shard::service::{Interest, Letter, Purpose, ServiceMessage, Subscription};
 use crate::storage::consumer::{Consumer, DeadLetter};
 use crate::storage::log::{Message, Pending};
+use crate::storage::shared::TieKind;
 use crate::storage::store::{ConsumerKey, Got, ReadError, Store};
 use crate::storage::stream::RefusalReason;
 use crate::wire::dead_letters as wire;
 use crate::wire::headers::HEADERS_MAX;
+use crate::wire::moves::MovedTo;
 
 const ROUND_LETTERS_MAX: usize = 256;
 /// The bytes after which a round ends. They double with each full round that is quick, and halve with a slow one: the way to
@@ -92,6 +95,7 @@ struct Work<'a, 'b> {
     context: &'a mut Context<'b>,
     timers: &'a mut Timers,
     details: &'a mut TermDetails,
+    ties: &'a mut Ties,
     mover: &'a mut Mover,
     key: ConsumerKey,
     entry: &'a ConsumerEntry,
@@ -245,7 +249,8 @@ impl Consumers {
         let awaited = work.mover.unanswered.remove(&seq).map(|bytes| Attempt { bytes, seq });
         match (error, awaited) {
             (None, _) => {
-                work.details.note_copy(work.context, key.stream, work.target, copy, duplicate);
+                let moved = MovedTo { stream: work.target, seq: copy, is_duplicate: duplicate };
+                work.ties.note(work.context, key.stream, TieKind::DeadLetter, moved);
                 work.stored(seq);
             }
             (Some(AnswerError { description }), Some(attempt)) => {
@@ -274,7 +279,7 @@ impl Consumers {
         let (account, target) =
             (&streams.get(key.stream)?.account_name, self.queues.settings.get(&key)?.dead_letter.as_ref()?);
         let restored = streams[key.stream].recorded.restored.unwrap_or(0);
-        Some(Work { context, timers, details, mover, key, entry, account, restored, target })
+        Some(Work { context, timers, details, ties: &mut self.ties, mover, key, entry, account, restored, target })
     }
 }
 

@@ -19,6 +19,7 @@ pub(super) mod shared_pulls;
 pub(super) mod start;
 pub(super) mod tenures;
 mod term_details;
+mod ties;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -39,7 +40,9 @@ use self::reply_template::ReplyTemplate;
 use self::shared_pulls::SharedPulls;
 use self::start::StartSearch;
 use self::tenures::Tenures;
+use self::ties::Ties;
 use super::definitions::Answer;
+use super::notes::LastingNotes;
 use super::quota::memory_of_record;
 use super::requests::{Request, Served, WaitingRequest};
 use super::scans::Lane;
@@ -98,6 +101,7 @@ pub(in crate::jetstream) struct Consumers {
     pub(in crate::jetstream) tenures: Tenures,
     pub(super) held: HeldDeliveries,
     pub(super) queues: Queues,
+    pub(super) ties: Ties,
     pulls: SharedPulls,
     pull_totals: PullTotals,
     updates_without_room: Allowance,
@@ -324,7 +328,16 @@ fn take_name(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<(), ApiErro
 
 impl Consumers {
     pub(super) fn open(store: &Store) -> Self {
-        Self { queues: Queues { movers: Movers::open(store), ..Queues::default() }, ..Self::default() }
+        let queues = Queues { movers: Movers::open(store), ..Queues::default() };
+        Self { queues, ties: Ties::open(store), ..Self::default() }
+    }
+
+    pub(super) fn notes(&self) -> [&LastingNotes; 2] {
+        [&self.queues.movers.details.notes, &self.ties.0]
+    }
+
+    pub(super) fn notes_mut(&mut self) -> [&mut LastingNotes; 2] {
+        [&mut self.queues.movers.details.notes, &mut self.ties.0]
     }
 
     pub(super) fn contains(&self, key: ConsumerKey) -> bool {

@@ -18,8 +18,10 @@ use crate::jetstream::home::{Context, Task, Timer, Timers};
 use crate::shard::service::{Letter, Outbox, Surroundings};
 use crate::storage::consumer::{MemberId, Reply};
 use crate::storage::log::Pending;
+use crate::storage::shared::TieKind;
 use crate::storage::store::{CONSUMERS_PER_TURN, ConsumerKey};
 use crate::wire::headers::header_value;
+use crate::wire::moves::MovedTo;
 
 /// Bytes under way at first, and at most.
 const WINDOW_MIN: u64 = 2 << 20;
@@ -260,6 +262,9 @@ impl Consumers {
         // A number that the stream has not given yet is one of an earlier stream of that name.
         let is_given = |seq: &u64| *seq <= context.draft(key.stream).last_seq();
         let Some(last) = header_value(headers, "Nats-Last-Stream").and_then(number).filter(is_given) else { return };
+        if let Some(moved) = MovedTo::read(headers) {
+            self.ties.note(context, key.stream, TieKind::Copy, moved);
+        }
         let Some((reply, info)) = context.store.with_consumer(key, |consumer| {
             // After a reset the receiver may have more than was sent again so far.
             let reply = consumer.ack(context.now.tick(), last.min(consumer.info().delivered.stream_seq));

@@ -78,6 +78,7 @@ impl Sourcer {
         let log = LogState {
             is_committed: context.is_committed(home.of, self.copier.after()),
             has_room: context.has_room_in(home.of),
+            last_seq: context.draft(home.of).last_seq(),
         };
         self.armed = None;
         if let Some((upto, header)) = self.search.zip(self.header.as_ref()) {

@@ -17,13 +17,13 @@ use super::copier::{Action, Copier, Owner, Requests, Saved};
 use super::copy::SourceHeader;
 use super::feed::Feed;
 use super::sourcer::{Routes, Sourcer, Surroundings};
-use crate::base::clock::Tick;
+use crate::base::clock::{Tick, Time};
 use crate::jetstream::api::config::origins::{StreamSource, StreamSourceInfo};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::home::Context;
 use crate::jetstream::home::positions::{ArchivedPositions, InheritedSearch, Position};
 use crate::storage::log::Pending;
-use crate::storage::shared::Tie;
+use crate::storage::shared::{Tie, TieKind};
 
 /// Sourcers that earlier updates of one stream have retired. They add up where origins are out of reach or do not export
 /// the deletion; the consumers of further ones are left to the operator.
@@ -295,9 +295,10 @@ impl Sourcers {
     }
 
     /// How far it has copied the origins in its own account.
-    pub(in crate::jetstream::home) fn ties(&self) -> impl Iterator<Item = Tie> {
+    pub(in crate::jetstream::home) fn ties(&self, time: Time) -> impl Iterator<Item = Tie> {
         let copiers = self.keys.iter().map(|key| &self.by_key[key].copier).filter(|it| it.origin().external.is_none());
-        copiers.map(|it| Tie { stream: it.origin().name.clone(), seq: it.position().last, is_origin: true, time: None })
+        let kind = TieKind::Origin.into();
+        copiers.map(move |it| Tie { stream: it.origin().name.clone(), seq: it.position().last, kind, time })
     }
 
     fn retire(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, key: u64, after: Pending) {

@@ -90,6 +90,7 @@ pub(crate) struct LogState {
     /// [`Copier::after`] is committed.
     pub(crate) is_committed: bool,
     pub(crate) has_room: bool,
+    pub(crate) last_seq: u64,
 }
 
 /// What is stored of a copier.
@@ -396,7 +397,7 @@ mod tests {
 
     /// Lets the copier do what is due, and takes its latest request: the body, and where the answer goes.
     fn request(copier: &mut Copier, out: &mut Vec<Action>) -> Option<(String, String)> {
-        copier.tick(Tick::new(0), LogState { is_committed: true, has_room: true }, out);
+        copier.tick(Tick::new(0), LogState { is_committed: true, has_room: true, last_seq: 0 }, out);
         out.drain(..).rev().find_map(|action| match action {
             Action::Ask { request, reply } => Some((request.body, reply)),
             _ => None,

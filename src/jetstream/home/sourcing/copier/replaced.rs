@@ -260,7 +260,7 @@ mod tests {
     /// Lets the copier do what is due. Returns whether it has asked for a deletion.
     fn deletes(copier: &mut Copier, now: Tick) -> bool {
         let mut out = Vec::new();
-        copier.tick(now, LogState { is_committed: true, has_room: true }, &mut out);
+        copier.tick(now, LogState { is_committed: true, has_room: true, last_seq: 0 }, &mut out);
         out.iter().any(|action| matches!(action, Action::Ask { request, .. } if request.subject.contains(".DELETE.")))
     }
 

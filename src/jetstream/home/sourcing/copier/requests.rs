@@ -10,6 +10,7 @@ use crate::jetstream::api::config::origins::{COPIED_METADATA, IDENTITY_HEADER, S
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::time::WireTime;
+use crate::wire::moves::MovedTo;
 
 /// The only interval that consumers with the ack policy `flow_control` may have.
 pub(super) const HEARTBEAT_NS: i64 = 2 * PROBE_NS;
@@ -66,6 +67,8 @@ pub(super) enum Start {
 #[derive(Debug)]
 pub(crate) struct Requests {
     origin: StreamSource,
+    /// The name of the stream that copies.
+    owner: String,
     is_mirror: bool,
     /// Tells the consumers of this copy from all others, and is the same after a restart.
     id: u64,
@@ -122,7 +125,8 @@ impl Requests {
         let kind = if is_mirror { "mirror" } else { "src" };
         let facts = [("stream", Some(&*config.name)), ("acc", Some(account)), ("domain", domain)].into_iter();
         let metadata = facts.filter_map(|(name, value)| Some((format!("_nats.{kind}.{name}"), value?))).collect();
-        Self { origin: origin.clone(), is_mirror, id: owner.id(origin, key), start: 0, metadata }
+        let id = owner.id(origin, key);
+        Self { origin: origin.clone(), owner: config.name.clone(), is_mirror, id, start: 0, metadata }
     }
 
     /// Chooses the names of the consumers for a position. A durable consumer keeps its start, so a source that has copied
@@ -152,6 +156,12 @@ impl Requests {
     #[inline]
     pub(super) fn is_mirror(&self) -> bool {
         self.is_mirror
+    }
+
+    /// The header that tells an origin in the same account how far the copy has got; otherwise nothing.
+    pub(super) fn moved_to(&self, seq: u64) -> String {
+        let moved = MovedTo { stream: &self.owner, seq, is_duplicate: false };
+        if self.origin.external.is_none() { moved.line() } else { String::new() }
     }
 
     /// The error of a copy that cannot get a consumer.

@@ -201,10 +201,13 @@ impl Copier {
         let after = self.after;
         let session = self.session();
         if let Some(subject) = session.question.take_if(|_| log.has_room) {
-            let Session { delivered, seq, .. } = *session;
-            let headers = format!("NATS/1.0\r\nNats-Last-Consumer: {delivered}\r\nNats-Last-Stream: {seq}\r\n\r\n");
+            let Session { delivered, seq, acks, .. } = *session;
+            let moved = if acks == Acks::ByFlow { self.requests.moved_to(log.last_seq) } else { String::new() };
+            let headers =
+                format!("NATS/1.0\r\nNats-Last-Consumer: {delivered}\r\nNats-Last-Stream: {seq}\r\n{moved}\r\n");
             out.push(Action::Tell { subject, headers, after });
         }
+        let session = self.session();
         let room_due = if session.question.is_some() { now + 5 * POLL_NS } else { Tick::MAX };
         let silence_due = session.heard + SILENCE_NS;
         let probe_due = if silence_due <= now { self.send_probe(now, out) } else { silence_due };

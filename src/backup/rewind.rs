@@ -1,0 +1,64 @@
+//! Sets a stream back to an earlier point, without giving up the messages that have come since.
+
+use std::pin::pin;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::Result;
+use super::archive::Archive;
+use super::catalog::{Found, REQUESTS_MAX, read_point};
+use super::names::PointKind;
+use super::point::Point;
+use crate::storage::stream::Live;
+
+/// What a stream counts for a message beside its subject, headers and payload.
+const RECORD_BYTES_MAX: u64 = 34;
+
+/// A stream between two of its points.
+pub(crate) struct Rewound {
+    /// The earlier one, without its messages.
+    pub(crate) items: Found,
+    /// The last number that it had.
+    pub(crate) last_seq: u64,
+    /// The later one, with all messages that any point from the earlier on has. Its bytes are an upper bound.
+    pub(crate) all: Found,
+}
+
+/// Goes back to the last point that `is_wanted`. `None` if the archive has no such point that leads to `found`.
+pub(crate) async fn rewind(
+    archive: &Archive,
+    found: &Found,
+    is_wanted: impl Fn(&Point) -> bool,
+) -> Result<Option<Rewound>> {
+    let mut names = archive.points(&found.folder).await?;
+    names.retain(|name| name.kind == PointKind::Complete && name.time < found.time);
+    let read = async |name| read_point(archive, &found.folder, name).await.map(|(point, live)| (name, point, live));
+    let mut earlier = pin!(stream::iter(names.into_iter().rev()).map(read).buffered(REQUESTS_MAX));
+    // Of the points that were passed, the latest first: only what each has added, since all of each would be much.
+    let (mut added, mut later) = (Vec::new(), (found.point.clone(), found.live.clone()));
+    while let Some((name, point, live)) = earlier.try_next().await? {
+        if !later.1.may_follow(&live) {
+            break;
+        }
+        let (Point { mut chunks, bytes, .. }, later_live) = std::mem::replace(&mut later, (point, live));
+        let (point, live) = &later;
+        chunks.retain(|chunk| chunk.last > live.last());
+        let bytes = bytes.min(chunks.iter().map(|it| it.object.bytes + it.count * RECORD_BYTES_MAX).sum());
+        added.push((chunks, bytes, later_live.after(live.last())));
+        if !is_wanted(point) {
+            continue;
+        }
+        let (mut point, mut live) = later;
+        let (last_seq, chunks) = (live.last(), std::mem::take(&mut point.chunks));
+        let mut all = Point { chunks, bytes: point.bytes, ..found.point.clone() };
+        for (chunks, bytes, new) in added.into_iter().rev() {
+            all.chunks.extend(chunks);
+            all.bytes += bytes;
+            live.extend(&new);
+        }
+        let like = |time, point, live| Found { folder: found.folder.clone(), time, point, live, ..*found };
+        let items = like(name.time, point, Live::default());
+        return Ok(Some(Rewound { items, last_seq, all: like(found.time, all, live) }));
+    }
+    Ok(None)
+}

@@ -1,0 +1,176 @@
+//! Messages that move from one stream to another, whose points are not of one moment.
+
+use std::path::PathBuf;
+
+use data_encoding::HEXLOWER;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::streams::{fetch, terminate_next};
+use super::{Archive, Origin, back_up};
+use crate::support::{TIMEOUT, run, wait_until};
+
+impl Archive {
+    /// As if the server of a stream had written no point but the `earlier` ones.
+    fn drop_later_points(&self, stream: &str, earlier: &[PathBuf]) {
+        let folder = HEXLOWER.encode(&Sha256::digest(format!("{stream} $G"))[..16]);
+        let mut later = self.objects("points");
+        later.retain(|path| !earlier.contains(path) && path.to_string_lossy().contains(&folder));
+        assert!(!later.is_empty(), "{stream} has no later point");
+        later.into_iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
+    }
+
+    /// A new server, and what a restore into it has said.
+    #[track_caller]
+    fn restore_into_server(&self, code: i32) -> (Origin, String) {
+        let target = Origin::start_with("jetstream { store_dir: store }");
+        let said = self.run(&format!("restore --server {}", target.server.url()), code);
+        (target, said)
+    }
+}
+
+impl Origin {
+    /// With two messages in `JOBS`, whose dead letters are for `FAILED`. Also returns the points of that.
+    fn with_jobs(archive: &Archive, config: &Value) -> (Self, Vec<PathBuf>) {
+        let mut origin = Self::start(archive, "");
+        origin.create("FAILED", &json!({"metadata": {"leat.dead_letters": "true"}}));
+        origin.create("JOBS", config);
+        origin.api.store("JOBS", 2);
+        back_up(&origin.server);
+        (origin, archive.objects("points"))
+    }
+
+    fn add_worker(&mut self) {
+        self.api.create_consumer("JOBS", "worker", &json!({"metadata": {"leat.dead_letter": "FAILED"}}));
+    }
+
+    /// Returns when so many dead letters are stored, and the worker is done with them.
+    fn fail_next(&mut self, letters: u64) {
+        terminate_next(&mut self.api);
+        wait_until("the letter has moved", TIMEOUT, || {
+            self.api.messages("FAILED") == letters
+                && self.api.expect("CONSUMER.INFO.JOBS.worker", &Value::Null)["num_ack_pending"] == 0
+        });
+    }
+}
+
+#[test]
+fn an_origin_that_is_behind_its_mirror_gives_no_number_again() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("O", &json!({}));
+    origin.api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}}));
+    origin.api.store("O", 1);
+    back_up(&origin.server);
+    let earlier = archive.objects("points");
+    origin.api.store("O", 4);
+    wait_until("all is copied", TIMEOUT, || origin.api.messages("M") == 5);
+    back_up(&origin.server);
+    archive.drop_later_points("O", &earlier);
+    let (mut target, _) = archive.restore_into_server(0);
+    target.api.store("O", 1);
+    wait_until("the mirror goes on", TIMEOUT, || target.api.messages("M") == 6);
+}
+
+#[test]
+fn jobs_come_again_whose_dead_letters_are_in_no_point() {
+    for retention in ["workqueue", "limits"] {
+        let archive = Archive::directory();
+        let (mut origin, _) = Origin::with_jobs(&archive, &json!({"retention": retention}));
+        origin.add_worker();
+        assert_eq!(fetch(&mut origin.api, "JOBS", "worker", true), 1);
+        back_up(&origin.server);
+        let earlier = archive.objects("points");
+        for letters in 1..=2 {
+            origin.api.store("JOBS", 2);
+            origin.fail_next(letters);
+            origin.restart();
+            back_up(&origin.server);
+        }
+        let (mut target, said) = archive.restore_into_server(0);
+        assert_eq!(fetch(&mut target.api, "JOBS", "worker", true), 4, "{said}");
+
+        archive.drop_later_points("FAILED", &earlier);
+        let (mut target, said) = archive.restore_into_server(0);
+        assert!(said.contains("since FAILED lacks messages"), "{said}");
+        assert_eq!([(); 5].map(|()| fetch(&mut target.api, "JOBS", "worker", true)), [2, 3, 4, 5, 6]);
+    }
+}
+
+#[test]
+fn a_worker_that_is_younger_than_the_earlier_point_begins_again() {
+    let archive = Archive::directory();
+    let (mut origin, earlier) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
+    origin.add_worker();
+    origin.fail_next(1);
+    back_up(&origin.server);
+    archive.drop_later_points("FAILED", &earlier);
+    let mut target = archive.restored("");
+    assert_eq!([(); 2].map(|()| fetch(&mut target.api, "JOBS", "worker", true)), [1, 2]);
+}
+
+#[test]
+fn a_queue_without_room_for_them_is_left_to_the_operator() {
+    let archive = Archive::directory();
+    let (mut origin, earlier) = Origin::with_jobs(&archive, &json!({"retention": "workqueue", "max_msgs": 2}));
+    origin.add_worker();
+    origin.fail_next(1);
+    origin.api.store("JOBS", 1);
+    back_up(&origin.server);
+    archive.drop_later_points("FAILED", &earlier);
+    let (mut target, said) = archive.restore_into_server(1);
+    let time = said.split_once("with --at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
+    for (choice, first) in [(format!("--at {time}"), 1), (String::new(), 2)] {
+        archive.run(&format!("restore --server {} --stream JOBS {choice}", target.server.url()), 0);
+        assert_eq!(target.api.stream_state("JOBS")["first_seq"], first);
+        target.api.expect("STREAM.DELETE.JOBS", &Value::Null);
+    }
+}
+
+#[test]
+fn a_dead_letter_that_was_sent_back_returns_if_its_queue_lacks_it() {
+    let archive = Archive::directory();
+    let (mut origin, _) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
+    origin.add_worker();
+    origin.fail_next(1);
+    back_up(&origin.server);
+    let earlier = archive.objects("points");
+    assert_eq!(run(&["redrive", "send", "FAILED", "--all", "--server", &origin.server.url()]).code, Some(0));
+    back_up(&origin.server);
+    let counts = || {
+        let (mut target, _) = archive.restore_into_server(0);
+        ["JOBS", "FAILED"].map(|name| target.api.messages(name))
+    };
+    assert_eq!(counts(), [2, 0]);
+    archive.drop_later_points("JOBS", &earlier);
+    assert_eq!(counts(), [1, 1]);
+}
+
+#[test]
+fn a_source_gets_again_what_it_lacks_and_an_idle_one_sets_nothing_back() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("JOBS", &json!({"retention": "workqueue"}));
+    origin.api.create_consumer("JOBS", "worker", &json!({"filter_subject": "JOBS.own"}));
+    origin.create("COPY", &json!({}));
+    origin.api.store("JOBS.copied", 3);
+    origin.api.store("JOBS.own", 1);
+    back_up(&origin.server);
+    let earlier = archive.objects("points");
+    let sources = json!([{"name": "JOBS", "filter_subject": "JOBS.copied"}]);
+    origin.api.expect("STREAM.UPDATE.COPY", &json!({"name": "COPY", "sources": sources}));
+    wait_until("they have moved", TIMEOUT, || origin.api.messages("JOBS") == 1);
+    back_up(&origin.server);
+    fetch(&mut origin.api, "JOBS", "worker", true);
+    wait_until("it is done", TIMEOUT, || origin.api.messages("JOBS") == 0);
+    back_up(&origin.server);
+    let counts = || {
+        let (mut target, _) = archive.restore_into_server(0);
+        target.api.expect("STREAM.UPDATE.COPY", &json!({"name": "COPY", "sources": sources}));
+        wait_until("the copy has all", TIMEOUT, || target.api.messages("COPY") == 3 && target.api.messages("JOBS") < 2);
+        target.api.messages("JOBS")
+    };
+    assert_eq!(counts(), 0);
+    archive.drop_later_points("COPY", &earlier);
+    assert_eq!(counts(), 1);
+}
