@@ -89,7 +89,7 @@ async fn restore(
         (None, Ok(_)) => Restore::begin(client, &point.name, &config, limit).await.map(Some),
         (None, Err(error)) => Err(error.clone()),
     });
-    let Some(restore) = begun.await? else {
+    let Some(mut restore) = begun.await? else {
         progress.bar.inc(Contents::bytes(found));
         return Ok("it is there already, and is left as it is".to_owned());
     };
@@ -106,7 +106,7 @@ async fn restore(
         Some(setback) => setback.explain(error),
         None => error,
     };
-    if let Err(error) = send(&restore, archive, sent, ties.last_seq(found), consumers, progress).await {
+    if let Err(error) = send(&mut restore, archive, sent, ties.last_seq(found), consumers, progress).await {
         restore.cancel().await;
         return Err(explain(error));
     }
@@ -117,7 +117,7 @@ async fn restore(
 }
 
 async fn send(
-    restore: &Restore<'_>,
+    restore: &mut Restore<'_>,
     archive: &Rc<Archive>,
     found: &Found,
     last_seq: u64,
@@ -142,7 +142,8 @@ async fn send(
         restore.send(&ready, CHUNK_TIMEOUT).await?;
     }
     writer.finish();
-    restore.send(&writer.take(writer.ready()), CHUNK_TIMEOUT).await
+    restore.send(&writer.take(writer.ready()), CHUNK_TIMEOUT).await?;
+    restore.flush(CHUNK_TIMEOUT).await
 }
 
 fn add(writer: &mut ArchiveWriter, entry: Entry<'_>, consumers: Option<Consumers<'_>>) {

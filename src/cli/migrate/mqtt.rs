@@ -100,9 +100,9 @@ impl Migration<'_> {
             Some(_) => Err(IN_THE_WAY.into()),
             None => Restore::begin(&self.target, STREAM, &stream::config(plan.replicas, false), limit).await,
         });
-        let (restore, begun, (sender, frames)) = (restore.await?, Instant::now(), mpsc::channel(1));
+        let (mut restore, begun, (sender, frames)) = (restore.await?, Instant::now(), mpsc::channel(1));
         // Neither is dropped for the other's failure: a fence that is given up may still be set.
-        let (sent, summary) = tokio::join!(upload(&restore, frames), self.convert(plan, sender));
+        let (sent, summary) = tokio::join!(upload(&mut restore, frames), self.convert(plan, sender));
         let summary = match sent.and(summary) {
             Ok(summary) => summary,
             Err(error) => {
@@ -251,12 +251,12 @@ async fn positions(origin: &Client) -> Result<HashMap<String, Position>> {
 }
 
 /// While there is nothing to send, it sends a frame without data.
-async fn upload(restore: &Restore<'_>, mut frames: mpsc::Receiver<Vec<u8>>) -> Result<()> {
+async fn upload(restore: &mut Restore<'_>, mut frames: mpsc::Receiver<Vec<u8>>) -> Result<()> {
     while let Some(frames) = timeout(KEEP_ALIVE, frames.recv()).await.unwrap_or_else(|_| Some(s2::IDENTIFIER.to_vec()))
     {
         restore.send(&frames, CHUNK_TIMEOUT).await?;
     }
-    Ok(())
+    restore.flush(CHUNK_TIMEOUT).await
 }
 
 impl fmt::Display for MqttPlan {

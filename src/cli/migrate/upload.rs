@@ -106,7 +106,7 @@ pub(super) async fn create(target: &Client, config: &StreamConfig, created: Wire
         if target.find_stream(&config.name).await?.is_some() {
             return Ok(());
         }
-        let restore = Restore::begin(target, &config.name, config, limit).await?;
+        let mut restore = Restore::begin(target, &config.name, config, limit).await?;
         restore.send(&bytes, limit).await?;
         restore.end(limit).await
     })

@@ -16,6 +16,7 @@ use crate::cli::remote::client::Client;
 use crate::cli::remote::error::{Cause, Error, Result, retry};
 use crate::cli::store_tool::describe::count;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
+use crate::wire::client::OwnedMessage;
 use crate::wire::moves::MovedTo;
 
 struct Sender<'a> {
@@ -128,9 +129,9 @@ impl Sender<'_> {
             }
             // Such a stream also remembers the id of what it has dropped, so no later run may use that again.
             let salt = taker.map_or(0, |_| fastrand::i64(1..));
-            let message = || letter.original(self.stream, salt, bytes_max);
+            let OwnedMessage { subject, headers, payload, .. } = letter.original(self.stream, salt, bytes_max);
             let ack = retry(async |limit| {
-                let answer = self.client.exchange(message(), limit).await?;
+                let answer = self.client.exchange(&subject, &headers, &payload, limit).await?;
                 match self.client.read_answer::<PubAck>(name, &answer.payload) {
                     Ok(ack) if ack.stream == name => Ok(ack),
                     Err(error) if error.cause != Cause::Other => Err(error),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::spawn_local;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::error::{Cause, Error, Result};
 use super::login::Endpoint;
@@ -39,6 +39,14 @@ pub(crate) struct Client(Rc<Shared>);
 pub(crate) struct Subscription {
     sids: Vec<u64>,
     messages: mpsc::UnboundedReceiver<(OwnedMessage, OwnedSemaphorePermit)>,
+}
+
+/// A request that is on its way.
+pub(crate) struct Asked<'a> {
+    client: &'a Client,
+    id: u64,
+    subject: String,
+    answer: oneshot::Receiver<Result<OwnedMessage>>,
 }
 
 /// Subjects by their numbers, each with where its messages go.
@@ -111,33 +119,40 @@ impl Client {
         body: &[u8],
         limit: Duration,
     ) -> Result<OwnedMessage> {
-        let (subject, headers, payload) = (subject.into(), headers.into(), body.into());
-        self.exchange(OwnedMessage { subject, reply: Vec::new(), headers, payload }, limit).await
+        self.exchange(subject.as_bytes(), headers.as_bytes(), body, limit).await
     }
 
-    /// The same for a message that need not be text. Its reply subject is set here.
-    pub(crate) async fn exchange(&self, mut request: OwnedMessage, limit: Duration) -> Result<OwnedMessage> {
-        let subject = &*String::from_utf8_lossy(&request.subject);
-        let (bytes, most) = (request.headers.len() + request.payload.len(), self.info().max_payload);
+    /// The same for a message that need not be text.
+    pub(crate) async fn exchange(
+        &self,
+        subject: &[u8],
+        headers: &[u8],
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<OwnedMessage> {
+        let deadline = Instant::now() + limit;
+        self.ask(subject, headers, body, deadline).await?.answer(deadline).await
+    }
+
+    /// Sends a request behind all earlier ones, and does not wait for its answer.
+    pub(crate) async fn ask(
+        &self,
+        subject: &[u8],
+        headers: &[u8],
+        body: &[u8],
+        deadline: Instant,
+    ) -> Result<Asked<'_>> {
+        let shown = String::from_utf8_lossy(subject).into_owned();
+        let (bytes, most) = (headers.len() + body.len(), self.info().max_payload);
         if bytes > most {
-            return Err(format!("{}: {subject} needs a max_payload of {bytes}, not {most}", self.side()).into());
+            return Err(format!("{}: {shown} needs a max_payload of {bytes}, not {most}", self.side()).into());
         }
-        let (id, (sender, answer)) = (self.new_id(), oneshot::channel());
-        self.0.requests.borrow_mut().insert(id, (subject.to_owned(), sender));
-        request.reply = format!("{}.{id}", self.0.inbox).into_bytes();
-        let answer = timeout(limit, async {
-            self.publish(&request).await;
-            answer.await
-        });
-        let answer = answer.await;
-        self.0.requests.borrow_mut().remove(&id);
-        match answer {
-            Ok(Ok(Ok(answer))) if answer.headers.starts_with(b"NATS/1.0 503") => {
-                Err(Error { cause: Cause::NoResponders, text: format!("{}: nobody listens on {subject}", self.side()) })
-            }
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) | Err(_) => Err(self.silence(subject)),
-        }
+        let (id, (sender, answer), mut command) = (self.new_id(), oneshot::channel(), Vec::new());
+        self.0.requests.borrow_mut().insert(id, (shown.clone(), sender));
+        let asked = Asked { client: self, id, subject: shown, answer };
+        publish(&mut command, subject, format!("{}.{id}", self.0.inbox).as_bytes(), headers, body);
+        timeout_at(deadline, self.send(command)).await.map_err(|_| self.silence(&asked.subject))?;
+        Ok(asked)
     }
 
     /// Subscribes without waiting for the server.
@@ -286,6 +301,26 @@ impl Client {
                 Err(_) => _ = self.0.complaint.replace(Some("messages came too fast, and were dropped".to_owned())),
             }
         }
+    }
+}
+
+impl Asked<'_> {
+    pub(crate) async fn answer(mut self, deadline: Instant) -> Result<OwnedMessage> {
+        let Self { client, subject, answer, .. } = &mut self;
+        match timeout_at(deadline, answer).await {
+            Ok(Ok(Ok(answer))) if answer.headers.starts_with(b"NATS/1.0 503") => Err(Error {
+                cause: Cause::NoResponders,
+                text: format!("{}: nobody listens on {subject}", client.side()),
+            }),
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_)) | Err(_) => Err(client.silence(subject)),
+        }
+    }
+}
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        self.client.0.requests.borrow_mut().remove(&self.id);
     }
 }
 

@@ -1,17 +1,21 @@
 //! Sends the data of a snapshot to Leat.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::time::Instant;
 
-use super::client::Client;
+use super::client::{Asked, Client};
 use super::error::{Cause, Error, Result};
 use crate::jetstream::api::errors::STREAM_NAME_IN_USE;
 use crate::wire::client::OwnedMessage;
 
 const CHUNK_BYTES_MAX: usize = 256 << 10;
+/// Chunks that are sent without their answers, so that a distant server need not wait for the next one.
+const CHUNKS_AHEAD: usize = 16;
 /// The error code of a restore whose name is taken.
 const RESTORING: u16 = 10130;
 
@@ -20,6 +24,8 @@ pub(crate) struct Restore<'a> {
     target: &'a Client,
     call: String,
     subject: String,
+    /// The oldest first.
+    unanswered: VecDeque<Asked<'a>>,
 }
 
 #[derive(Deserialize)]
@@ -40,19 +46,28 @@ impl<'a> Restore<'a> {
             Err(error) if [STREAM_NAME_IN_USE.err_code, RESTORING].map(Cause::Refused).contains(&error.cause) => {
                 Err(Error::unavailable(error.text))
             }
-            outcome => Ok(Self { target, call, subject: outcome?.deliver_subject }),
+            outcome => Ok(Self { target, call, subject: outcome?.deliver_subject, unanswered: VecDeque::new() }),
         }
     }
 
-    pub(crate) async fn send(&self, bytes: &[u8], limit: Duration) -> Result<()> {
+    /// A failure may be that of earlier bytes.
+    pub(crate) async fn send(&mut self, bytes: &[u8], limit: Duration) -> Result<()> {
         for chunk in bytes.chunks(chunk_bytes(self.target)) {
-            self.ask(chunk, limit).await?;
+            self.await_answers(CHUNKS_AHEAD - 1, limit).await?;
+            self.unanswered
+                .push_back(self.target.ask(self.subject.as_bytes(), b"", chunk, Instant::now() + limit).await?);
         }
         Ok(())
     }
 
-    pub(crate) async fn end(self, limit: Duration) -> Result<()> {
-        self.ask(b"", limit).await
+    /// Waits until Leat has taken all that was sent.
+    pub(crate) async fn flush(&mut self, limit: Duration) -> Result<()> {
+        self.await_answers(0, limit).await
+    }
+
+    pub(crate) async fn end(mut self, limit: Duration) -> Result<()> {
+        self.flush(limit).await?;
+        self.check(&self.target.request(&self.subject, "", b"", limit).await?.payload)
     }
 
     /// Frees the name at once. If this does not arrive, Leat does so by itself.
@@ -61,12 +76,20 @@ impl<'a> Restore<'a> {
         let _ = self.target.flush().await;
     }
 
-    async fn ask(&self, chunk: &[u8], limit: Duration) -> Result<()> {
-        let answer = self.target.request(&self.subject, "", chunk, limit).await?.payload;
-        if answer.is_empty() && !chunk.is_empty() {
-            return Ok(());
+    async fn await_answers(&mut self, left_max: usize, limit: Duration) -> Result<()> {
+        while self.unanswered.len() > left_max
+            && let Some(oldest) = self.unanswered.pop_front()
+        {
+            let answer = oldest.answer(Instant::now() + limit).await?.payload;
+            if !answer.is_empty() {
+                self.check(&answer)?;
+            }
         }
-        self.target.read_answer::<IgnoredAny>(&self.call, &answer).map(drop)
+        Ok(())
+    }
+
+    fn check(&self, answer: &[u8]) -> Result<()> {
+        self.target.read_answer::<IgnoredAny>(&self.call, answer).map(drop)
     }
 }
 
