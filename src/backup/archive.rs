@@ -17,7 +17,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig};
 use prost::Message as _;
 
 use super::names::{DATA, Folder, POINTS, PointName, Source, parse_data};
@@ -131,34 +131,38 @@ impl Archive {
         self.put_sealed(path, object).await
     }
 
-    pub(super) async fn put_sealed(&self, path: &str, object: Vec<u8>) -> Result<()> {
-        let bytes = object.len() as u64;
-        self.request("", self.store.put(&path.into(), object.into())).await?;
+    pub(super) async fn put_sealed(&self, path: &str, parts: impl IntoIterator<Item = Vec<u8>>) -> Result<()> {
+        let object = PutPayload::from_iter(parts.into_iter().map(Bytes::from));
+        let bytes = object.content_length() as u64;
+        self.request("", self.store.put(&path.into(), object)).await?;
         self.traffic.uploaded_bytes.fetch_add(bytes, Relaxed);
         Ok(())
     }
 
-    pub(super) async fn get_sealed(&self, path: &str) -> Result<Bytes> {
-        self.request(path, async { self.store.get(&path.into()).await?.bytes().await }).await
+    pub(super) async fn get_sealed(&self, path: &str) -> Result<Vec<u8>> {
+        self.request(path, async { self.store.get(&path.into()).await?.bytes().await }).await.map(Vec::from)
     }
 
     /// Some bytes of an object; fewer if it ends before.
-    pub(super) async fn part(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
+    pub(super) async fn part(&self, path: &str, range: Range<u64>) -> Result<Vec<u8>> {
         match self.request(path, self.store.get_range(&path.into(), range.clone())).await {
             // A range behind the end is refused like anything else.
             Err(error @ Error::Failed(_)) => match self.request(path, self.store.head(&path.into())).await {
                 Ok(object) if object.size < range.end => Err(Error::Damaged(path.to_owned())),
                 _ => Err(error),
             },
-            outcome => outcome,
+            outcome => outcome.map(Vec::from),
         }
     }
 
     /// Also returns whether it is sealed as new objects are.
     async fn get(&self, source: &Source, path: &str) -> Result<(Vec<u8>, bool)> {
-        let object = self.get_sealed(path).await?;
+        let mut object = self.get_sealed(path).await?;
         let keys = self.keys_of(source);
-        Ok((object::open(path, &object, &keys)?, object::has_key(&object, keys.first().filter(|_| self.is_encrypting))))
+        Ok((
+            object::open(path, &mut object, &keys)?,
+            object::has_key(&object, keys.first().filter(|_| self.is_encrypting)),
+        ))
     }
 
     /// As [`Archive::get`].

@@ -17,6 +17,8 @@ use crate::storage::shared::Item;
 /// What is fetched ahead: at most so many objects, and no further one beyond so many bytes.
 const AHEAD_OBJECTS: usize = 16;
 const AHEAD_BYTES: u64 = 64 << 20;
+/// What is handed over at a time. The copies that are made of so much stay in the processor's cache.
+const PIECE_BYTES: usize = 256 << 10;
 
 pub(crate) enum Entry<'a> {
     Item(Item<&'a [u8]>),
@@ -31,6 +33,9 @@ pub(crate) struct Contents<'a> {
     /// How many of them are read, and the requests for the next ones.
     done: usize,
     ahead: VecDeque<JoinHandle<Result<Vec<u8>>>>,
+    /// The content of the last one that is read, and how much of it is handed over.
+    content: Vec<u8>,
+    taken: usize,
     messages: u64,
     /// That of the last one. The chunks of a [rewound](super::rewind) stream overlap.
     last_seq: u64,
@@ -39,7 +44,8 @@ pub(crate) struct Contents<'a> {
 impl<'a> Contents<'a> {
     pub(crate) fn new(archive: &'a Rc<Archive>, found: &'a Found) -> Self {
         let objects = found.point.objects().copied().collect();
-        Self { archive, found, objects, done: 0, ahead: VecDeque::new(), messages: 0, last_seq: 0 }
+        let (ahead, content) = Default::default();
+        Self { archive, found, objects, done: 0, ahead, content, taken: 0, messages: 0, last_seq: 0 }
     }
 
     /// What all calls of [`Contents::next`] return together.
@@ -47,21 +53,24 @@ impl<'a> Contents<'a> {
         found.point.objects().map(|object| object.bytes).sum()
     }
 
-    /// Hands the entries of the next object to `take`, and returns its size; `None` at the end. It may be cancelled and called again.
+    /// Hands the next entries to `take`, and returns their size; `None` at the end. It may be cancelled and called again.
     pub(crate) async fn next(&mut self, mut take: impl FnMut(Entry<'_>)) -> Result<Option<u64>> {
-        self.fetch_ahead();
         let Found { folder, point, live, .. } = self.found;
-        let Some(next) = self.ahead.front_mut() else {
-            let lacking = || Error::Missing(format!("a message of {folder}"));
-            return if self.messages == live.messages() { Ok(None) } else { Err(lacking()) };
-        };
-        let content = next.await.expect("no request is aborted while it is awaited");
-        let (object, is_part) = (self.objects[self.done], self.done < point.parts.len());
-        self.ahead.pop_front();
-        self.done += 1;
-        let (content, damaged) = (content?, |_| Error::Damaged(folder.data(object.name())));
-        let mut reader = Reader::new(&content);
-        while !reader.rest().is_empty() {
+        if self.taken == self.content.len() {
+            self.fetch_ahead();
+            let Some(next) = self.ahead.front_mut() else {
+                let lacking = || Error::Missing(format!("a message of {folder}"));
+                return if self.messages == live.messages() { Ok(None) } else { Err(lacking()) };
+            };
+            let content = next.await.expect("no request is aborted while it is awaited");
+            self.ahead.pop_front();
+            self.done += 1;
+            (self.content, self.taken) = (content?, 0);
+        }
+        let (object, is_part) = (self.objects[self.done - 1], self.done <= point.parts.len());
+        let (rest, damaged) = (&self.content[self.taken..], |_| Error::Damaged(folder.data(object.name())));
+        let mut reader = Reader::new(rest);
+        while reader.rest().len() > rest.len().saturating_sub(PIECE_BYTES) {
             if is_part {
                 take(Entry::Item(read_item(&mut reader).map_err(damaged)?));
             } else if let Some(message) = Some(read_message(&mut reader).map_err(damaged)?)
@@ -71,7 +80,9 @@ impl<'a> Contents<'a> {
                 take(Entry::Message(message));
             }
         }
-        Ok(Some(object.bytes))
+        let bytes = rest.len() - reader.rest().len();
+        self.taken += bytes;
+        Ok(Some(bytes as u64))
     }
 
     fn fetch_ahead(&mut self) {

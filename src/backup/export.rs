@@ -22,6 +22,8 @@ use crate::storage::stream::{Live, State};
 
 /// A stream may have to commit or read first.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// A [`Task::Read`] ends with the message that brings what it has added to so much.
+pub(crate) const SLICE_BYTES: usize = 1 << 20;
 
 /// The way to the shards.
 pub(crate) trait Shards: Send + Sync + 'static {
@@ -48,8 +50,8 @@ pub(crate) enum Task {
     },
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
-    /// The next of the held messages with these numbers.
-    Read(Place, Hold, RangeInclusive<u64>, Answer<Slice>),
+    /// Appends the next of the held messages with these numbers to those that are given.
+    Read(Place, Hold, RangeInclusive<u64>, Messages, Answer<Slice>),
     Tier(TierTask),
 }
 
@@ -135,23 +137,16 @@ impl Messages {
         for part in [message.subject, message.reply, message.headers, message.payload] {
             put_bytes(&mut self.bytes, part);
         }
-        self.extend_to(message.seq..=message.seq, 1);
+        if self.count == 0 {
+            self.first = message.seq;
+        }
+        (self.last, self.count) = (message.seq, self.count + 1);
     }
 
-    pub(super) fn append(&mut self, mut later: Self) {
-        if self.count == 0 {
-            *self = later;
-        } else if later.count > 0 {
-            self.bytes.append(&mut later.bytes);
-            self.extend_to(later.first..=later.last, later.count);
-        }
-    }
-
-    fn extend_to(&mut self, seqs: RangeInclusive<u64>, count: u64) {
-        if self.count == 0 {
-            self.first = *seqs.start();
-        }
-        (self.last, self.count) = (*seqs.end(), self.count + count);
+    /// Keeps the memory.
+    pub(super) fn clear(&mut self) {
+        self.bytes.clear();
+        self.count = 0;
     }
 }
 

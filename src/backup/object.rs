@@ -44,18 +44,18 @@ impl Key {
     }
 }
 
-pub(super) fn seal(path: &str, content: &[u8], key: Option<&Key>) -> Result<Vec<u8>> {
+/// Returns the object in parts, so that its block need not be copied.
+pub(super) fn seal(path: &str, content: &[u8], key: Option<&Key>) -> Result<[Vec<u8>; 3]> {
     let mut block = s2::encode(content);
     let Some(key) = key else {
-        let mut object = Vec::with_capacity(block.len() + 20);
-        [&MAGIC[..], &NO_KEY, &block].iter().for_each(|part| object.extend_from_slice(part));
-        object.extend_from_slice(&crc32fast::hash(&object).to_le_bytes());
-        return Ok(object);
+        let (head, mut sum) = ([&MAGIC[..], &NO_KEY].concat(), crc32fast::Hasher::new());
+        [&head, &block].into_iter().for_each(|part| sum.update(part));
+        return Ok([head, block, sum.finalize().to_le_bytes().to_vec()]);
     };
     let mut nonce = [0; NONCE_LEN];
     getrandom::fill(&mut nonce).map_err(|error| Error::Failed(format!("no randomness: {error}")))?;
     let tag = key.cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(path), &mut block);
-    Ok([&MAGIC[..], &key.id, &nonce, &block, tag.expect("no object has gigabytes").as_ref()].concat())
+    Ok([[&MAGIC[..], &key.id, &nonce].concat(), block, tag.expect("no object has gigabytes").as_ref().to_vec()])
 }
 
 /// Whether an object is sealed as [`seal`] would with this key.
@@ -63,7 +63,8 @@ pub(super) fn has_key(object: &[u8], key: Option<&Key>) -> bool {
     object.get(MAGIC.len()..).is_some_and(|rest| rest.starts_with(key.map_or(&NO_KEY, |key| &key.id)))
 }
 
-pub(super) fn open(path: &str, object: &[u8], keys: &[Key]) -> Result<Vec<u8>> {
+/// Decrypts `object` in place.
+pub(super) fn open(path: &str, object: &mut [u8], keys: &[Key]) -> Result<Vec<u8>> {
     let damaged = || Error::Damaged(path.to_owned());
     let (id, rest) = object.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk).ok_or_else(damaged)?;
     if *id == NO_KEY {
@@ -72,9 +73,8 @@ pub(super) fn open(path: &str, object: &[u8], keys: &[Key]) -> Result<Vec<u8>> {
         return is_sound.then(|| s2::decode(block).ok()).flatten().ok_or_else(damaged);
     }
     let key = keys.iter().find(|key| key.id == *id).ok_or_else(|| Error::Locked(path.to_owned()))?;
-    let (nonce, sealed) = rest.split_first_chunk().ok_or_else(damaged)?;
-    let mut sealed = sealed.to_vec();
-    let block = key.cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), &mut sealed);
+    let (nonce, sealed) = object[MAGIC.len() + key.id.len()..].split_first_chunk_mut().ok_or_else(damaged)?;
+    let block = key.cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), sealed);
     block.ok().and_then(|block| s2::decode(block).ok()).ok_or_else(damaged)
 }
 
@@ -86,8 +86,9 @@ mod tests {
     #[test]
     fn any_change_is_noticed_and_only_the_key_opens() {
         let keys = [Key::derive(&Secret::new("word"), &Source::new(Protocol::JetStream, b"id"))];
+        let open = |path, object: &[u8], keys| open(path, &mut object.to_vec(), keys);
         for key in [None, keys.first()] {
-            let object = seal("a/b", b"the content", key).unwrap();
+            let object = seal("a/b", b"the content", key).unwrap().concat();
             assert_eq!(open("a/b", &object, &keys).unwrap(), b"the content");
             assert!(has_key(&object, key) && has_key(&object, None) == key.is_none());
             for bit in 0..8 * object.len() {
@@ -96,7 +97,7 @@ mod tests {
                 assert!(open("a/b", &changed, &keys).is_err() && open("a/b", &object[..bit / 8], &keys).is_err());
             }
         }
-        let object = seal("a/b", b"the content", keys.first()).unwrap();
+        let object = seal("a/b", b"the content", keys.first()).unwrap().concat();
         assert_eq!(open("a/b", &object, &[]), Err(Error::Locked("a/b".to_owned())));
         assert_eq!(open("a/c", &object, &keys), Err(Error::Damaged("a/c".to_owned())));
     }

@@ -199,12 +199,13 @@ impl Uploads<'_> {
         for seqs in ranges {
             let (mut filling, mut buffer) = (Messages::default(), None);
             loop {
-                let task = |answer| Task::Read(place, hold, seqs.clone(), answer);
-                let Slice { hold: rest, messages, is_last } = ask(&*self.context.shards, shard, task).await?;
-                hold = rest;
-                filling.append(messages);
+                let task = |answer| Task::Read(place, hold, seqs.clone(), filling, answer);
+                let is_last;
+                Slice { hold, messages: filling, is_last } = ask(&*self.context.shards, shard, task).await?;
                 if buffer.is_none() && (!is_last || !self.under_way.is_empty()) {
                     buffer = Some(self.context.buffer().await);
+                    // Growing would copy it, and in a shard.
+                    filling.bytes.reserve_exact(if is_last { 0 } else { CHUNK_BYTES });
                 }
                 if filling.bytes.len() >= CHUNK_BYTES || is_last && filling.count > 0 {
                     let Messages { bytes, count, first, last } = std::mem::take(&mut filling);

@@ -48,7 +48,7 @@ pub(super) async fn create(archive: &Archive, folder: &Folder, witness: Option<&
         require(archive, witness).await?;
     }
     archive.prepare(&folder.source).await?;
-    archive.put_sealed(&folder.anchor(), Vec::new()).await
+    archive.put_sealed(&folder.anchor(), []).await
 }
 
 pub(super) async fn require(archive: &Archive, folder: &Folder) -> Result<()> {

@@ -54,7 +54,7 @@ pub(super) async fn collect(archive: &Archive, objects: &Objects, retention_ns: 
 async fn names_in(archive: &Archive, vault: &Vault, mark: PointName) -> Result<Option<Vec<(u64, u64)>>> {
     let path = vault.folder.point(mark);
     let content = match archive.get_sealed(&path).await {
-        Ok(sealed) => object::open(&path, &sealed, std::slice::from_ref(&vault.key)),
+        Ok(mut sealed) => object::open(&path, &mut sealed, std::slice::from_ref(&vault.key)),
         Err(Error::Missing(_)) => return Ok(Some(Vec::new())),
         Err(error) => return Err(error),
     };

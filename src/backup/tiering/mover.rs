@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::objects::{Packer, Vault};
 use super::reads::Indexes;
 use super::{Led, ReadSender, Surveyed, TierTask, anchor, garbage};
-use crate::backup::export::{Place, Slice, Task, ask, read_message};
+use crate::backup::export::{Messages, Place, Slice, Task, ask, read_message};
 use crate::backup::names::{Folder, Source};
 use crate::backup::sweeps::Sweeps;
 use crate::backup::thread::{Progress, Shared};
@@ -289,10 +289,10 @@ async fn write(
     };
     let vault = Vault::of(&folder)?;
     anchor::require(&context.archive, &vault.folder).await?;
-    let (mut packer, mut rest) = (Packer::new(&vault, &plan.object), Some(hold));
-    'packing: while let Some(hold) = rest.take() {
-        let Slice { hold, messages, is_last } =
-            ask(shards, shard, |answer| Task::Read(place, hold, 0..=u64::MAX, answer)).await?;
+    let (mut packer, mut rest) = (Packer::new(&vault, &plan.object), Some((hold, Messages::default())));
+    'packing: while let Some((hold, empty)) = rest.take() {
+        let Slice { hold, mut messages, is_last } =
+            ask(shards, shard, |answer| Task::Read(place, hold, 0..=u64::MAX, empty, answer)).await?;
         let reader = &mut Reader::new(&messages.bytes);
         while !reader.rest().is_empty() {
             let message = read_message(reader).expect("a shard has written it");
@@ -301,12 +301,13 @@ async fn write(
             }
             packer.add(&message)?;
         }
-        rest = (!is_last).then_some(hold);
+        messages.clear();
+        rest = (!is_last).then_some((hold, messages));
     }
     if plan.is_void() {
         return Ok(Done::All);
     }
-    context.archive.put_sealed(&vault.path_of(&plan.object), packer.finish(&mut plan.object)?).await?;
+    context.archive.put_sealed(&vault.path_of(&plan.object), [packer.finish(&mut plan.object)?]).await?;
     let is_small = plan.is_small();
     let is_taken =
         ask(shards, shard, |answer| Task::Tier(TierTask::Commit(place, folder, Box::new(plan), answer))).await?;

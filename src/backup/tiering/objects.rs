@@ -50,13 +50,13 @@ impl Vault {
         self.path((object.revision, object.random))
     }
 
-    fn open(&self, path: &str, offset: u64, part: &[u8]) -> Option<Vec<u8>> {
+    fn open(&self, path: &str, offset: u64, part: &mut [u8]) -> Option<Vec<u8>> {
         let is_sealed = object::has_key(part, Some(&self.key));
         object::open(&format!("{path}@{offset}"), part, std::slice::from_ref(&self.key)).ok().filter(|_| is_sealed)
     }
 
     /// `None` if it is damaged.
-    pub(super) fn run(&self, path: &str, offset: u64, part: &[u8]) -> Option<ArchivedRun> {
+    pub(super) fn run(&self, path: &str, offset: u64, part: &mut [u8]) -> Option<ArchivedRun> {
         let (content, mut messages) = (self.open(path, offset, part)?, Vec::new());
         let reader = &mut Reader::new(&content);
         while !reader.rest().is_empty() {
@@ -66,7 +66,7 @@ impl Vault {
     }
 
     /// Likewise.
-    pub(super) fn index(&self, path: &str, offset: u64, part: &[u8]) -> Option<Index> {
+    pub(super) fn index(&self, path: &str, offset: u64, part: &mut [u8]) -> Option<Index> {
         let (content, mut runs, mut end) = (self.open(path, offset, part)?, Vec::new(), 0);
         let reader = &mut Reader::new(&content);
         while !reader.rest().is_empty() {
@@ -92,17 +92,19 @@ impl<'a> Packer<'a> {
     }
 
     fn end_run(&mut self) -> Result<()> {
-        let (run, offset) = (std::mem::take(&mut self.run), self.bytes.len());
+        let (mut run, offset) = (std::mem::take(&mut self.run), self.bytes.len());
         if run.count > 0 {
             self.append(&run.bytes)?;
             [run.last, (self.bytes.len() - offset) as u64].into_iter().for_each(|number| put(&mut self.index, number));
         }
+        run.clear();
+        self.run = run;
         Ok(())
     }
 
     fn append(&mut self, content: &[u8]) -> Result<()> {
-        let part = object::seal(&format!("{}@{}", self.path, self.bytes.len()), content, Some(&self.vault.key))?;
-        self.bytes.extend_from_slice(&part);
+        let parts = object::seal(&format!("{}@{}", self.path, self.bytes.len()), content, Some(&self.vault.key))?;
+        parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
         Ok(())
     }
 

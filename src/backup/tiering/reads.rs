@@ -113,13 +113,18 @@ impl Reading {
             Err(error @ Error::Missing(_)) => anchor::require(archive, &vault.folder).await.and(Err(error)),
             outcome => outcome,
         };
-        let read_index =
-            async || vault.index(&path, object.index_at, &part(object.index_at..object.end).await?).ok_or_else(damaged);
+        let read_index = async || {
+            vault.index(&path, object.index_at, &mut part(object.index_at..object.end).await?).ok_or_else(damaged)
+        };
         let runs = index.get_or_try_init(read_index).await?.runs(seqs);
         let ((last, first), (_, end)) = runs.first().zip(runs.last()).ok_or_else(damaged)?;
-        let bytes = part(first.start..end.end).await?;
+        let mut bytes = part(first.start..end.end).await?;
         let open = |(_, at): &(u64, std::ops::Range<u64>)| {
-            vault.run(&path, at.start, bytes.get((at.start - first.start) as usize..(at.end - first.start) as usize)?)
+            vault.run(
+                &path,
+                at.start,
+                bytes.get_mut((at.start - first.start) as usize..(at.end - first.start) as usize)?,
+            )
         };
         *gone_upto = *last;
         Some(Vec::from_iter(runs.iter().map_while(open))).filter(|sound| !sound.is_empty()).ok_or_else(damaged)

@@ -6,7 +6,7 @@ use std::ops::{Bound, RangeInclusive};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::tiers::Tiers;
-use crate::backup::export::{Answer, Capture, Existing, Listed, Messages, Place, Slice, Task, Version};
+use crate::backup::export::{Answer, Capture, Existing, Listed, Messages, Place, SLICE_BYTES, Slice, Task, Version};
 use crate::backup::names::{Protocol, Source};
 use crate::base::clock::Clock;
 use crate::jetstream::JetStream;
@@ -22,7 +22,6 @@ const PAGE_PLACES: usize = 512;
 /// What is copied out in one turn, with so many bytes more for each message.
 const TURN_BYTES: usize = 256 << 10;
 const MESSAGE_BYTES: usize = 64;
-const SLICE_BYTES: usize = 1 << 20;
 /// How often a task is tried that waits for a commit or a read.
 const POLL_NS: i64 = 1_000_000;
 pub(super) const GONE: &str = "it is no longer served here";
@@ -66,6 +65,8 @@ struct Reading {
     hold: Hold,
     seqs: RangeInclusive<u64>,
     messages: Messages,
+    /// In their bytes.
+    full_at: usize,
     answer: Answer<Slice>,
 }
 
@@ -100,12 +101,10 @@ impl Exports {
                 let _ = answer.send(ties.ok_or_else(|| GONE.to_owned()));
             }
             Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(GONE.to_owned())),
-            Task::Read(place, mut hold, seqs, answer) => {
+            Task::Read(place, mut hold, seqs, messages, answer) => {
                 hold.skip_below(*seqs.start());
-                self.jobs.push_back((
-                    place,
-                    Job::Read(Box::new(Reading { hold, seqs, messages: Messages::default(), answer })),
-                ));
+                let full_at = messages.bytes.len() + SLICE_BYTES;
+                self.jobs.push_back((place, Job::Read(Box::new(Reading { hold, seqs, messages, full_at, answer }))));
             }
         }
     }
@@ -164,7 +163,7 @@ impl Reading {
     fn attempt(mut self: Box<Self>, store: &mut Store, left: &mut usize) -> Option<Box<Self>> {
         let is_last = loop {
             let is_last = self.hold.next_seq().is_none_or(|seq| seq > *self.seqs.end());
-            if is_last || self.messages.bytes.len() >= SLICE_BYTES {
+            if is_last || self.messages.bytes.len() >= self.full_at {
                 break Ok(is_last);
             }
             let before = self.messages.bytes.len();
