@@ -78,17 +78,22 @@ impl Catalog {
         Ok(all)
     }
 
+    /// Starts again if the point that it has chosen has expired meanwhile.
     async fn of_folder(archive: &Archive, folder: Folder, at: Option<Time>) -> Result<Self> {
-        let names = archive.points(&folder).await?;
-        let earlier = &names[..names.partition_point(|name| at.is_none_or(|at| name.time <= at))];
-        let is_deleted = earlier.last().is_some_and(|name| name.kind == PointKind::Deleted);
-        let Some(&name) = earlier.iter().rfind(|name| name.kind == PointKind::Complete) else {
-            return Ok(Self { unfinished: usize::from(!earlier.is_empty() && !is_deleted), ..Self::default() });
-        };
-        let (point, live) = match read_point(archive, &folder, name).await {
-            Ok(read) => read,
-            Err(error @ Error::Failed(_)) => return Err(error),
-            Err(error) => return Ok(Self { unreadable: vec![error], ..Self::default() }),
+        let mut missed = None;
+        let (names, name, is_deleted, (point, live)) = loop {
+            let names = archive.points(&folder).await?;
+            let earlier = &names[..names.partition_point(|name| at.is_none_or(|at| name.time <= at))];
+            let is_deleted = earlier.last().is_some_and(|name| name.kind == PointKind::Deleted);
+            let Some(&name) = earlier.iter().rfind(|name| name.kind == PointKind::Complete) else {
+                return Ok(Self { unfinished: usize::from(!earlier.is_empty() && !is_deleted), ..Self::default() });
+            };
+            match read_point(archive, &folder, name).await {
+                Ok(read) => break (names, name, is_deleted, read),
+                Err(Error::Missing(_)) if missed.replace(name) != Some(name) => {}
+                Err(error @ Error::Failed(_)) => return Err(error),
+                Err(error) => return Ok(Self { unreadable: vec![error], ..Self::default() }),
+            }
         };
         let times = Vec::from_iter(names.iter().filter(|it| it.kind == PointKind::Complete).map(|it| it.time));
         let found =
