@@ -9,6 +9,7 @@ use super::archive::Archive;
 use super::catalog::{Found, REQUESTS_MAX, read_point};
 use super::names::PointKind;
 use super::point::Point;
+use crate::base::clock::Time;
 use crate::storage::stream::Live;
 
 /// What a stream counts for a message beside its subject, headers and payload.
@@ -24,14 +25,16 @@ pub(crate) struct Rewound {
     pub(crate) all: Found,
 }
 
-/// Goes back to the last point that `is_wanted`. `None` if the archive has no such point that leads to `found`.
+/// Goes back to the last point `before` a time that `is_wanted`. `None` if the archive has no such point that leads to `found`, which
+/// has the messages of all points from that time on.
 pub(crate) async fn rewind(
     archive: &Archive,
     found: &Found,
+    before: Time,
     is_wanted: impl Fn(&Point) -> bool,
 ) -> Result<Option<Rewound>> {
     let mut names = archive.points(&found.folder).await?;
-    names.retain(|name| name.kind == PointKind::Complete && name.time < found.time);
+    names.retain(|name| name.kind == PointKind::Complete && name.time < before);
     let read = async |name| read_point(archive, &found.folder, name).await.map(|(point, live)| (name, point, live));
     let mut earlier = pin!(stream::iter(names.into_iter().rev()).map(read).buffered(REQUESTS_MAX));
     // Of the points that were passed, the latest first: only what each has added, since all of each would be much.

@@ -48,8 +48,9 @@ impl Origin {
     fn fail_next(&mut self, letters: u64) {
         terminate_next(&mut self.api);
         wait_until("the letter has moved", TIMEOUT, || {
-            self.api.messages("FAILED") == letters
-                && self.api.expect("CONSUMER.INFO.JOBS.worker", &Value::Null)["num_ack_pending"] == 0
+            let has_copy = self.api.messages("FAILED") == letters;
+            let info = self.api.expect("CONSUMER.INFO.JOBS.worker", &Value::Null);
+            has_copy && info["config"]["metadata"]["_nats.leat.dead_letters_pending"] == "0"
         });
     }
 }
@@ -82,8 +83,9 @@ fn jobs_come_again_whose_dead_letters_are_in_no_point() {
         back_up(&origin.server);
         let earlier = archive.objects("points");
         for letters in 1..=2 {
-            origin.api.store("JOBS", 2);
             origin.fail_next(letters);
+            // Its flush also covers the end of the move, which a kill could undo.
+            origin.api.store("JOBS", 2);
             origin.restart();
             back_up(&origin.server);
         }
@@ -173,4 +175,90 @@ fn a_source_gets_again_what_it_lacks_and_an_idle_one_sets_nothing_back() {
     assert_eq!(counts(), 0);
     archive.drop_later_points("COPY", &earlier);
     assert_eq!(counts(), 1);
+}
+
+#[test]
+fn a_job_that_has_passed_a_queue_between_two_points_comes_again_from_its_origin() {
+    let archive = Archive::directory();
+    let (mut origin, _) = Origin::with_jobs(&archive, &json!({"retention": "workqueue", "max_msgs_per_subject": 2}));
+    origin.add_worker();
+    assert_eq!([(); 2].map(|()| fetch(&mut origin.api, "JOBS", "worker", true)), [1, 2]);
+    origin.create("IN", &json!({"retention": "workqueue"}));
+    ["IN.1", "IN.2", "IN.3"].into_iter().for_each(|subject| origin.api.store(subject, 1));
+    back_up(&origin.server);
+    let earlier = archive.objects("points");
+    let mut config = origin.api.expect("STREAM.INFO.JOBS", &Value::Null)["config"].take();
+    config["sources"] = json!([{"name": "IN"}]);
+    origin.api.expect("STREAM.UPDATE.JOBS", &config);
+    wait_until("they have moved", TIMEOUT, || origin.api.messages("IN") == 0);
+    origin.fail_next(1);
+    origin.api.store("JOBS", 1);
+    back_up(&origin.server);
+    archive.drop_later_points("FAILED", &earlier);
+    let (mut target, said) = archive.restore_into_server(0);
+    assert!(said.contains("since JOBS lacks messages"), "{said}");
+    wait_until("they have moved again", TIMEOUT, || target.api.messages("IN") == 0);
+    let info = target.api.expect("STREAM.INFO.JOBS", &json!({"subjects_filter": ">"}));
+    assert_eq!(info["state"]["subjects"], json!({"IN.1": 1, "IN.2": 2, "IN.3": 2, "JOBS": 1}));
+}
+
+#[test]
+fn a_dead_letter_that_has_failed_again_between_two_points_returns() {
+    let archive = Archive::directory();
+    let (mut origin, _) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
+    origin.add_worker();
+    assert_eq!(fetch(&mut origin.api, "JOBS", "worker", true), 1);
+    origin.fail_next(1);
+    back_up(&origin.server);
+    let first = archive.objects("points");
+    assert_eq!(run(&["redrive", "send", "FAILED", "--all", "--server", &origin.server.url()]).code, Some(0));
+    back_up(&origin.server);
+    archive.drop_later_points("JOBS", &first);
+    let second = archive.objects("points");
+    origin.fail_next(1);
+    back_up(&origin.server);
+    archive.drop_later_points("FAILED", &second);
+    let (mut target, said) = archive.restore_into_server(0);
+    assert_eq!(["JOBS", "FAILED"].map(|name| target.api.messages(name)), [0, 1], "{said}");
+}
+
+#[test]
+fn only_the_highest_number_counts_and_only_from_one_who_knows_the_stream() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    ["FROM", "TO"].into_iter().for_each(|name| origin.create(name, &json!({})));
+    origin.api.store("FROM", 3);
+    origin.api.store("TO", 1);
+    back_up(&origin.server);
+    let created = origin.api.expect("STREAM.INFO.TO", &Value::Null)["created"].take();
+    let created =
+        serde_json::from_value::<String>(created).unwrap().parse::<jiff::Timestamp>().unwrap().as_nanosecond();
+    for (seq, copy, created) in [(1, 9, created + 1), (2, 2, created), (3, 1, created)] {
+        let (headers, body) =
+            (format!("NATS/1.0\r\nLeat-Moved-To: TO {copy} {created}\r\n\r\n"), json!({"seq": seq}).to_string());
+        let sizes = format!("{} {}", headers.len(), headers.len() + body.len());
+        origin.api.0.send(format!("HPUB $JS.API.STREAM.MSG.DELETE.FROM _JS {sizes}\r\n{headers}{body}\r\n"));
+        origin.api.0.next_msg();
+        back_up(&origin.server);
+        assert_eq!(archive.restore_into_server(0).0.api.messages("FROM"), 2, "message {seq}");
+    }
+}
+
+#[test]
+fn a_mirror_that_is_behind_its_own_mirror_leaves_no_gap() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("O", &json!({}));
+    for (name, of) in [("M", "O"), ("N", "M")] {
+        origin.api.expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name, "mirror": {"name": of}}));
+    }
+    back_up(&origin.server);
+    let earlier = archive.objects("points");
+    origin.api.store("O", 3);
+    wait_until("all is copied", TIMEOUT, || origin.api.messages("N") == 3);
+    back_up(&origin.server);
+    archive.drop_later_points("M", &earlier);
+    let (mut target, _) = archive.restore_into_server(0);
+    target.api.store("O", 1);
+    wait_until("both go on", TIMEOUT, || ["M", "N"].map(|name| target.api.messages(name)) == [4, 4]);
 }

@@ -9,64 +9,120 @@ use super::ties::Ties;
 use crate::backup::archive::Archive;
 use crate::backup::catalog::Found;
 use crate::backup::contents::{Contents, Entry};
+use crate::backup::point::Point;
 use crate::backup::rewind::{Rewound, rewind};
 use crate::cli::remote::error::{Error, Result};
 use crate::jetstream::api::archive::CONSUMERS;
 use crate::jetstream::api::time::WireTime;
 use crate::storage::shared::TieKind;
 
+/// How far the streams of one account go back.
+pub(super) struct Setbacks<'a>(HashMap<&'a str, Search<'a>>);
+
+/// That for one stream.
+#[derive(Default)]
+struct Search<'a> {
+    rewound: Option<Rewound>,
+    takers: BTreeSet<&'a str>,
+    /// Otherwise only its consumers have gone on.
+    has_lost_messages: bool,
+    /// It cannot go back far enough: there is no such point, or reading has failed.
+    dead_end: Option<Result<()>>,
+}
+
 /// A stream goes on from an earlier point, so that it gives messages again.
-pub(super) struct Setback {
+pub(super) struct Setback<'a> {
     /// In the place of its latest point, if messages have left it.
-    pub(super) found: Option<Found>,
+    pub(super) found: Option<&'a Found>,
     /// The entries of the earlier consumers, by their names.
     consumers: HashMap<Vec<u8>, Value>,
+    /// Those of its sources at that time.
+    positions: Option<Value>,
     last_seq: u64,
     /// Both are for people.
     time: String,
     takers: String,
 }
 
-/// What the ties of a stream ask for, and what to say of that. The text begins with a semicolon.
-pub(super) enum Remedy {
-    Needless,
-    Setback(Box<Setback>, String),
-    Impossible(String),
-}
+impl<'a> Setbacks<'a> {
+    /// A stream that goes back may in turn lack what others have given it. This ends, since none goes forward again.
+    pub(super) async fn find(archive: &Archive, all: &[&'a Found], ties: &mut Ties<'a>) -> Self {
+        let (mut searches, mut has_changed) = (HashMap::<_, Search<'_>>::new(), true);
+        while std::mem::take(&mut has_changed) {
+            for &found in all {
+                if ties.unmet(&found.point).next().is_some() {
+                    has_changed |= searches.entry(&*found.point.name).or_default().go_back(archive, found, ties).await;
+                }
+            }
+        }
+        Self(searches)
+    }
 
-impl Remedy {
-    pub(super) async fn find(archive: &Rc<Archive>, found: &Found, ties: &Ties<'_>, config: &Value) -> Result<Self> {
-        let takers = BTreeSet::from_iter(ties.unmet(&found.point).map(|tie| tie.stream.escape_debug().to_string()));
-        if takers.is_empty() {
-            return Ok(Self::Needless);
-        }
-        let takers = Vec::from_iter(takers).join(", ");
+    /// That of a stream, if it has one, and what to say of it. The text is empty or begins with a semicolon.
+    pub(super) async fn of(
+        &self,
+        archive: &Rc<Archive>,
+        found: &Found,
+        config: &Value,
+    ) -> Result<(Option<Setback<'_>>, String)> {
+        let Some(search) = self.0.get(&*found.point.name) else { return Ok((None, String::new())) };
+        let takers = list(&search.takers);
         let alone = |error: Error| format!("{error}; --stream restores it without what {takers} lacks");
-        let rewound = rewind(archive, found, |point| ties.unmet(point).next().is_none()).await;
-        let Some(Rewound { items, last_seq, all }) = rewound.map_err(|error| alone(error.into()))? else {
-            return Ok(Self::Impossible(format!(
-                "; {takers} lacks some of its messages, and no earlier point has them"
-            )));
-        };
-        let has_lost_messages =
-            config["retention"] != "limits" || ties.unmet(&found.point).any(|tie| tie.kind() == TieKind::Redrive);
-        let time = WireTime(Some(items.time)).text();
-        let consumers = consumers_of(archive, &items).await.map_err(alone)?;
-        let remark = format!("; it goes on from {time}, since {takers} lacks messages that it has given away later");
-        let setback = Setback { found: has_lost_messages.then_some(all), consumers, last_seq, time, takers };
-        if setback.found.as_ref().is_some_and(|all| !is_within_limits(all, config)) {
-            return Err(setback.explain("its limits may have no room".into()));
+        let mut remark = String::new();
+        if let Some(outcome) = search.dead_end.clone() {
+            outcome.map_err(alone)?;
+            remark = format!("; {takers} lacks some of its messages, and no earlier point has them");
         }
-        Ok(Self::Setback(Box::new(setback), remark))
+        let Some(Rewound { items, last_seq, all }) = &search.rewound else { return Ok((None, remark)) };
+        let time = WireTime(Some(items.time)).text();
+        let consumers = consumers_of(archive, items).await.map_err(alone)?;
+        let has_room = !search.has_lost_messages || is_within_limits(archive, all, config).await.map_err(alone)?;
+        let remark =
+            format!("; it goes on from {time}, since {takers} lacks messages that it has given away later{remark}");
+        let found = search.has_lost_messages.then_some(all);
+        let positions = serde_json::from_slice(&items.point.positions).ok().filter(|_| config["mirror"].is_null());
+        let setback = Setback { found, consumers, positions, last_seq: *last_seq, time, takers };
+        if has_room { Ok((Some(setback), remark)) } else { Err(setback.explain("its limits may have no room".into())) }
     }
 }
 
-impl Setback {
+impl<'a> Search<'a> {
+    /// Goes to the last point whose ties are met. Returns whether that may concern other streams.
+    async fn go_back(&mut self, archive: &Archive, found: &'a Found, ties: &mut Ties<'a>) -> bool {
+        let config: Value = serde_json::from_slice(&found.point.config).unwrap_or_default();
+        for tie in ties.unmet(&found.point) {
+            self.takers.insert(&tie.stream);
+            self.has_lost_messages |= config["retention"] != "limits" || tie.kind() == TieKind::Redrive;
+        }
+        let is_met = |point: &Point| ties.unmet(point).next().is_none();
+        let (all, reached) = self.rewound.as_ref().map_or((found, found), |it| (&it.all, &it.items));
+        if self.dead_end.is_none() && !is_met(&reached.point) {
+            match rewind(archive, all, reached.time, is_met).await {
+                Ok(Some(rewound)) => self.rewound = Some(rewound),
+                outcome => self.dead_end = Some(outcome.map(drop).map_err(Error::from)),
+            }
+        }
+        let rewound = self.rewound.as_ref().filter(|_| self.has_lost_messages);
+        rewound.is_some_and(|it| ties.set_back(found, it.items.time, it.last_seq))
+    }
+}
+
+impl Setback<'_> {
     /// Adds the choices that are left after a failure.
     pub(super) fn explain(&self, Error { cause, text }: Error) -> Error {
         let Self { time, takers, .. } = self;
         let choices = format!("--stream restores it without those, and with --at {time} without its later messages");
         Error { cause, text: format!("{text}; it was to get back the messages that {takers} lacks: {choices}") }
+    }
+
+    /// Lets the sources of the stream copy again what has come since the earlier point. `positions` are the latest.
+    pub(super) fn apply_to_sources(&self, positions: &mut Value) {
+        let Some((found, earlier)) = self.found.zip(self.positions.as_ref()) else { return };
+        for (key, position) in positions.as_object_mut().into_iter().flatten() {
+            *position = earlier.get(key).cloned().unwrap_or_else(|| json!({"last": 0, "identity": "", "time": 0}));
+            // Otherwise the later copies would move it on.
+            position["searched"] = found.live.last().into();
+        }
     }
 
     /// Gives the entry of a consumer its earlier state. One that was not there yet begins again.
@@ -97,8 +153,23 @@ async fn consumers_of(archive: &Rc<Archive>, found: &Found) -> Result<HashMap<Ve
 }
 
 /// Beyond them, messages that were done with would push out others that are not.
-fn is_within_limits(found: &Found, config: &Value) -> bool {
-    let messages = found.live.messages();
-    let amounts = [("max_msgs", messages), ("max_msgs_per_subject", messages), ("max_bytes", found.point.bytes)];
-    amounts.into_iter().all(|(key, amount)| config[key].as_u64().is_none_or(|max| max == 0 || amount <= max))
+async fn is_within_limits(archive: &Rc<Archive>, found: &Found, config: &Value) -> Result<bool> {
+    let allows = |key: &str, amount| config[key].as_u64().is_none_or(|max| max == 0 || amount <= max);
+    let mut counts = HashMap::<Vec<u8>, u64>::new();
+    if !allows("max_msgs_per_subject", found.live.messages()) {
+        let mut contents = Contents::new(archive, found);
+        let mut count = |entry: Entry<'_>| {
+            if let Entry::Message(message) = entry {
+                *counts.entry(message.subject.to_vec()).or_default() += 1;
+            }
+        };
+        while contents.next(&mut count).await?.is_some() {}
+    }
+    let is_each_within = counts.into_values().all(|count| allows("max_msgs_per_subject", count));
+    Ok(is_each_within && allows("max_msgs", found.live.messages()) && allows("max_bytes", found.point.bytes))
+}
+
+/// Names of streams, for people.
+pub(super) fn list(names: &BTreeSet<&str>) -> String {
+    Vec::from_iter(names.iter().map(|name| name.escape_debug().to_string())).join(", ")
 }

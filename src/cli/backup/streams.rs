@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::Progress;
-use super::setback::{Remedy, Setback};
+use super::setback::{Setback, Setbacks, list};
 use super::show::{STREAMS_MAX, summary};
 use super::ties::Ties;
 use crate::backup::archive::Archive;
@@ -42,7 +42,7 @@ pub(super) struct Shape {
 #[derive(Clone, Copy)]
 struct Consumers<'a> {
     replicas: u64,
-    setback: Option<&'a Setback>,
+    setback: Option<&'a Setback<'a>>,
 }
 
 pub(super) async fn restore_all(
@@ -52,9 +52,10 @@ pub(super) async fn restore_all(
     shape: Shape,
     progress: &Progress,
 ) {
-    let ties = &Ties::among(all);
+    let mut ties = Ties::among(all);
+    let setbacks = Setbacks::find(archive, all, &mut ties).await;
     let each = async |found| {
-        let outcome = restore(client, archive, found, ties, shape, progress).await;
+        let outcome = restore(client, archive, found, &ties, &setbacks, shape, progress).await;
         progress.tell(found, outcome);
     };
     // Only dead letters may exceed the limits of an account, so they come last.
@@ -70,6 +71,7 @@ async fn restore(
     archive: &Rc<Archive>,
     found: &Found,
     ties: &Ties<'_>,
+    setbacks: &Setbacks<'_>,
     shape: Shape,
     progress: &Progress,
 ) -> Result<String> {
@@ -82,8 +84,8 @@ async fn restore(
     let replicas = shape.replicas.map_or(former, u64::from);
     config["num_replicas"] = replicas.into();
     config.as_object_mut().filter(|_| shape.drops_placement).map(|members| members.remove("placement"));
-    let remedy = Remedy::find(archive, found, ties, &config).await;
-    let begun = retry(async |limit| match (client.find_stream(&point.name).await?, &remedy) {
+    let setback = setbacks.of(archive, found, &config).await;
+    let begun = retry(async |limit| match (client.find_stream(&point.name).await?, &setback) {
         (Some(info), _) if info.created.0 == Some(point.created) => Ok(None),
         (Some(_), _) => Err("another stream has that name".into()),
         (None, Ok(_)) => Restore::begin(client, &point.name, &config, limit).await.map(Some),
@@ -93,24 +95,23 @@ async fn restore(
         progress.bar.inc(Contents::bytes(found));
         return Ok("it is there already, and is left as it is".to_owned());
     };
-    let (setback, remark) = match remedy? {
-        Remedy::Needless => (None, String::new()),
-        Remedy::Setback(setback, remark) => (Some(setback), remark),
-        Remedy::Impossible(remark) => (None, remark),
-    };
-    let setback = setback.as_deref();
-    let sent = setback.and_then(|it| it.found.as_ref()).unwrap_or(found);
+    let (setback, mut remark) = setback?;
+    let setback = setback.as_ref();
+    let sent = setback.and_then(|it| it.found).unwrap_or(found);
     progress.bar.inc_length(Contents::bytes(sent).saturating_sub(Contents::bytes(found)));
     let consumers = (!shape.drops_consumers).then_some(Consumers { replicas, setback });
     let explain = |error| match setback {
         Some(setback) => setback.explain(error),
         None => error,
     };
-    if let Err(error) = send(&mut restore, archive, sent, ties.last_seq(found), consumers, progress).await {
+    if let Err(error) = send(&mut restore, archive, sent, ties.last_seq(found), setback, consumers, progress).await {
         restore.cancel().await;
         return Err(explain(error));
     }
     restore.end(CHUNK_TIMEOUT).await.map_err(explain)?;
+    if let Some(takers) = Some(ties.absent(found)).filter(|takers| !takers.is_empty()) {
+        remark += &format!("; it has given messages to {}, which is not restored with it", list(&takers));
+    }
     let change =
         if replicas == former { String::new() } else { format!("; its replicas were {former}, and are {replicas}") };
     Ok(format!("restored: {}{change}{remark}", summary(sent)))
@@ -121,12 +122,14 @@ async fn send(
     archive: &Rc<Archive>,
     found: &Found,
     last_seq: u64,
+    setback: Option<&Setback<'_>>,
     consumers: Option<Consumers<'_>>,
     progress: &Progress,
 ) -> Result<()> {
     let (mut writer, mut contents, point) =
         (ArchiveWriter::uncompressed(), Contents::new(archive, found), &found.point);
-    let positions: Value = serde_json::from_slice(&point.positions).map_err(|error| error.to_string())?;
+    let mut positions: Value = serde_json::from_slice(&point.positions).map_err(|error| error.to_string())?;
+    setback.inspect(|setback| setback.apply_to_sources(&mut positions));
     let (last_ts, created) = (WireTime(point.last_time), WireTime(Some(point.created)));
     let state =
         json!({"last_seq": last_seq, "last_ts": last_ts, "created": created, "positions": positions}).to_string();

@@ -86,7 +86,8 @@ impl Sender<'_> {
             self.duplicates += u64::from(duplicate);
             if !keeps {
                 let about = |error: Error| error.about(&format!("dead letter {seq} was sent, but not deleted"));
-                let moved = MovedTo { stream: &stream, seq: copy, is_duplicate: duplicate };
+                let Some(Origin::Open(origin)) = self.origins.get(&stream) else { unreachable!("it has taken one") };
+                let moved = MovedTo { stream: &stream, seq: copy, created: origin.info.created.0 };
                 self.delete(seq, moved).await.map_err(about)?;
             }
         }

@@ -289,8 +289,9 @@ impl Home {
         }
         let request: DeleteMessageRequest = raw.read(context.server)?;
         let of = raw.stream(&self.streams)?;
-        if let Some(moved) = MovedTo::read(raw.passed.headers) {
-            self.consumers.ties.note(context, of, TieKind::Redrive, moved);
+        let config = &self.streams[of].config;
+        if let Some(moved) = MovedTo::read(raw.passed.headers).filter(|_| !config.sealed && !config.deny_delete) {
+            self.consumers.ties.note(context, of, TieKind::Redrive, moved, true);
         }
         self.remove_message(context, &raw.requester(), of, request.seq, !request.no_erase);
         Ok(())

@@ -163,7 +163,8 @@ impl Copy {
 
     /// Makes a copier of what is written.
     fn recall(&mut self, now: Tick, key: u64, is_recovered: bool, seed: u64) {
-        let owner = Owner { config: &self.config, account: "A", domain: Some("edge"), created: 1, salt: 0 };
+        let owner =
+            Owner { config: &self.config, account: "A", domain: Some("edge"), created: 1, shown_created: 1, salt: 0 };
         let requests = Requests::new(&owner, self.config.origins().next().expect("it copies one stream"), key);
         let consumers = self.written.consumers.entry(key).or_default().clone();
         let saved = Saved { position: self.written.position.clone(), consumers, is_recovered };

@@ -34,6 +34,9 @@ pub(crate) struct Tie {
     /// The other one had got there by then.
     #[prost(int64, tag = 4)]
     pub(crate) time: Time,
+    /// That of the other one, if it is known.
+    #[prost(int64, optional, tag = 5)]
+    pub(crate) created: Option<Time>,
 }
 
 /// What the other stream of a [`Tie`] is.

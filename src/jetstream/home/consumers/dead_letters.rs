@@ -249,8 +249,9 @@ impl Consumers {
         let awaited = work.mover.unanswered.remove(&seq).map(|bytes| Attempt { bytes, seq });
         match (error, awaited) {
             (None, _) => {
-                let moved = MovedTo { stream: work.target, seq: copy, is_duplicate: duplicate };
-                work.ties.note(work.context, key.stream, TieKind::DeadLetter, moved);
+                let moved = MovedTo { stream: work.target, seq: copy, created: None };
+                // Any other lower number is that of a later stream with this name.
+                work.ties.note(work.context, key.stream, TieKind::DeadLetter, moved, duplicate);
                 work.stored(seq);
             }
             (Some(AnswerError { description }), Some(attempt)) => {

@@ -263,7 +263,7 @@ impl Consumers {
         let is_given = |seq: &u64| *seq <= context.draft(key.stream).last_seq();
         let Some(last) = header_value(headers, "Nats-Last-Stream").and_then(number).filter(is_given) else { return };
         if let Some(moved) = MovedTo::read(headers) {
-            self.ties.note(context, key.stream, TieKind::Copy, moved);
+            self.ties.note(context, key.stream, TieKind::Copy, moved, false);
         }
         let Some((reply, info)) = context.store.with_consumer(key, |consumer| {
             // After a reset the receiver may have more than was sent again so far.

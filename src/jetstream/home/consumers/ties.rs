@@ -34,18 +34,18 @@ impl Ties {
         self.0.under(store, of, b"").filter_map(|(_, tie)| Tie::decode(tie).ok()).collect()
     }
 
-    /// Has to come before the messages are let go of.
+    /// Has to come before the messages are let go of. With `may_be_late`, a higher number that is known stays.
     pub(in crate::jetstream::home) fn note(
         &mut self,
         context: &mut Context<'_>,
         of: StreamId,
         kind: TieKind,
-        MovedTo { stream, seq, is_duplicate }: MovedTo<'_>,
+        MovedTo { stream, seq, created }: MovedTo<'_>,
+        may_be_late: bool,
     ) {
-        let name = [stream.as_bytes(), &[kind as u8]].concat();
+        let name = [stream.as_bytes(), &[kind as u8], &created.unwrap_or(0).to_be_bytes()].concat();
         match self.0.get(&context.store, of, &name).and_then(|tie| Tie::decode(tie).ok()) {
-            // Any other lower number is that of a later stream with this name.
-            Some(known) if is_duplicate && known.seq >= seq => return,
+            Some(known) if may_be_late && known.seq >= seq => return,
             Some(_) => {}
             None => {
                 let all = Vec::from_iter(self.0.under(&context.store, of, b""));
@@ -55,7 +55,7 @@ impl Ties {
                 }
             }
         }
-        let tie = Tie { stream: stream.to_owned(), seq, kind: kind.into(), time: context.now.time() };
+        let tie = Tie { stream: stream.to_owned(), seq, kind: kind.into(), time: context.now.time(), created };
         self.0.write(context, of, name, &tie.encode_to_vec());
     }
 }

@@ -65,8 +65,8 @@ impl Sourcing<'_> {
         let entry = &self.streams[of];
         let (config, account) = (entry.config.clone(), entry.account_name.clone());
         let (server, created, salt) = (context.server, entry.created, entry.recorded.salt.unwrap_or(0));
-        let owner =
-            Owner { config: &config, account: &account, domain: server.options.domain.as_deref(), created, salt };
+        let (domain, shown_created) = (server.options.domain.as_deref(), entry.shown_created());
+        let owner = Owner { config: &config, account: &account, domain, created, shown_created, salt };
         if let Some((sourcers, mut home)) = self.sourcers(of) {
             sourcers.configure(context, &mut home, &owner, occasion);
         }

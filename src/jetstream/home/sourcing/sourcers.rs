@@ -298,7 +298,13 @@ impl Sourcers {
     pub(in crate::jetstream::home) fn ties(&self, time: Time) -> impl Iterator<Item = Tie> {
         let copiers = self.keys.iter().map(|key| &self.by_key[key].copier).filter(|it| it.origin().external.is_none());
         let kind = TieKind::Origin.into();
-        copiers.map(move |it| Tie { stream: it.origin().name.clone(), seq: it.position().last, kind, time })
+        copiers.map(move |it| Tie {
+            stream: it.origin().name.clone(),
+            seq: it.position().last,
+            kind,
+            time,
+            created: None,
+        })
     }
 
     fn retire(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, key: u64, after: Pending) {

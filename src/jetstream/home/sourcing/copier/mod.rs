@@ -407,7 +407,7 @@ mod tests {
     /// The next request of a source at message 7, after an origin with nothing to deliver has told its last number.
     fn request_after(last_seq: u64) -> Option<Value> {
         let config = serde_json::from_str(r#"{"name":"S","sources":[{"name":"O"}]}"#).unwrap();
-        let owner = Owner { config: &config, account: "$G", domain: None, created: 1, salt: 0 };
+        let owner = Owner { config: &config, account: "$G", domain: None, created: 1, shown_created: 1, salt: 0 };
         let position = Position { last: 7, time: 999, identity: reference_hash(CREATED), ..Position::default() };
         let (requests, saved) = (Requests::new(&owner, &config.sources[0], 0), Saved { position, ..Saved::default() });
         let (mut copier, mut out) = (Copier::new(Tick::new(0), requests, saved, Pending::NONE, 0), Vec::new());
@@ -423,7 +423,7 @@ mod tests {
     #[test]
     fn an_ephemeral_consumer_stays_until_the_next_is_there() {
         let config = serde_json::from_str(r#"{"name":"S","sources":[{"name":"O"}]}"#).unwrap();
-        let owner = Owner { config: &config, account: "$G", domain: None, created: 1, salt: 0 };
+        let owner = Owner { config: &config, account: "$G", domain: None, created: 1, shown_created: 1, salt: 0 };
         let requests = Requests::new(&owner, &config.sources[0], 0);
         let mut copier = Copier::new(Tick::new(0), requests, Saved::default(), Pending::NONE, 0);
         let deleted = ["first", "second"].map(|name| {

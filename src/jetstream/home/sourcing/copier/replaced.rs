@@ -253,7 +253,7 @@ mod tests {
     fn copier(start: u64, saved: Saved) -> Copier {
         let source = serde_json::json!({ "name": "O", "opt_start_seq": start, "external": { "api": "hub" } });
         let config = serde_json::from_value(serde_json::json!({ "name": "S", "sources": [source] })).unwrap();
-        let owner = Owner { config: &config, account: "$G", domain: None, created: 1, salt: 0 };
+        let owner = Owner { config: &config, account: "$G", domain: None, created: 1, shown_created: 1, salt: 0 };
         Copier::new(Tick::new(0), Requests::new(&owner, &config.sources[0], 0), saved, Pending::NONE, 0)
     }
 

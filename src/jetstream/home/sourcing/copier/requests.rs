@@ -36,6 +36,8 @@ pub(crate) struct Owner<'a> {
     pub(crate) account: &'a str,
     pub(crate) domain: Option<&'a str>,
     pub(crate) created: Time,
+    /// What its info has as that.
+    pub(crate) shown_created: Time,
     /// Differs between streams that were restored from one backup.
     pub(crate) salt: u64,
 }
@@ -67,8 +69,8 @@ pub(super) enum Start {
 #[derive(Debug)]
 pub(crate) struct Requests {
     origin: StreamSource,
-    /// The name of the stream that copies.
-    owner: String,
+    /// The name of the stream that copies, and when it was created.
+    owner: (String, Time),
     is_mirror: bool,
     /// Tells the consumers of this copy from all others, and is the same after a restart.
     id: u64,
@@ -81,7 +83,7 @@ pub(crate) struct Requests {
 impl Owner<'_> {
     /// What the names of its consumers at the origin with this key have in them.
     fn id(&self, origin: &StreamSource, key: u64) -> u64 {
-        let Self { config, account, domain, created, salt } = *self;
+        let Self { config, account, domain, created, salt, .. } = *self;
         let parts = format!("{}\0{account}\0{}\0{created}\0{key}", config.name, domain.unwrap_or_default());
         // Beside an origin there is only one stream of this name, and a backup of that origin has its consumer.
         let salt = if origin.external.is_some() { salt } else { 0 };
@@ -126,7 +128,14 @@ impl Requests {
         let facts = [("stream", Some(&*config.name)), ("acc", Some(account)), ("domain", domain)].into_iter();
         let metadata = facts.filter_map(|(name, value)| Some((format!("_nats.{kind}.{name}"), value?))).collect();
         let id = owner.id(origin, key);
-        Self { origin: origin.clone(), owner: config.name.clone(), is_mirror, id, start: 0, metadata }
+        Self {
+            origin: origin.clone(),
+            owner: (config.name.clone(), owner.shown_created),
+            is_mirror,
+            id,
+            start: 0,
+            metadata,
+        }
     }
 
     /// Chooses the names of the consumers for a position. A durable consumer keeps its start, so a source that has copied
@@ -160,7 +169,7 @@ impl Requests {
 
     /// The header that tells an origin in the same account how far the copy has got; otherwise nothing.
     pub(super) fn moved_to(&self, seq: u64) -> String {
-        let moved = MovedTo { stream: &self.owner, seq, is_duplicate: false };
+        let moved = MovedTo { stream: &self.owner.0, seq, created: Some(self.owner.1) };
         if self.origin.external.is_none() { moved.line() } else { String::new() }
     }
 
@@ -336,7 +345,7 @@ mod tests {
     }
 
     fn owner(config: &StreamConfig) -> Owner<'_> {
-        Owner { config, account: "$G", domain: Some("edge"), created: 1, salt: 0 }
+        Owner { config, account: "$G", domain: Some("edge"), created: 1, shown_created: 1, salt: 0 }
     }
 
     /// The names are those that the last release of Leat and nats-server 2.15 have given.
