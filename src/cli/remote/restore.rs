@@ -14,8 +14,12 @@ use crate::jetstream::api::errors::STREAM_NAME_IN_USE;
 use crate::wire::client::OwnedMessage;
 
 const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// Chunks that are sent without their answers, so that a distant server need not wait for the next one.
-const CHUNKS_AHEAD: usize = 16;
+/// What is sent ahead of the answers, so that a distant server need not wait for the next chunk.
+const WINDOW_BYTES_MAX: usize = 2 << 20;
+/// What a shorter chunk counts as. The server takes only so many of them.
+const COUNTED_BYTES_MIN: usize = 1 << 10;
+/// The window shrinks if an answer takes longer. Restores share a connection, and Leat gives up one that is silent for five seconds.
+const QUICK_ANSWER: Duration = Duration::from_millis(500);
 /// The error code of a restore whose name is taken.
 const RESTORING: u16 = 10130;
 
@@ -25,7 +29,15 @@ pub(crate) struct Restore<'a> {
     call: String,
     subject: String,
     /// The oldest first.
-    unanswered: VecDeque<Asked<'a>>,
+    unanswered: VecDeque<Chunk<'a>>,
+    unanswered_bytes: usize,
+    window_bytes: usize,
+}
+
+struct Chunk<'a> {
+    asked: Asked<'a>,
+    bytes: usize,
+    sent_at: Instant,
 }
 
 #[derive(Deserialize)]
@@ -46,16 +58,22 @@ impl<'a> Restore<'a> {
             Err(error) if [STREAM_NAME_IN_USE.err_code, RESTORING].map(Cause::Refused).contains(&error.cause) => {
                 Err(Error::unavailable(error.text))
             }
-            outcome => Ok(Self { target, call, subject: outcome?.deliver_subject, unanswered: VecDeque::new() }),
+            outcome => {
+                let subject = outcome?.deliver_subject;
+                Ok(Self { target, call, subject, unanswered: VecDeque::new(), unanswered_bytes: 0, window_bytes: 0 })
+            }
         }
     }
 
     /// A failure may be that of earlier bytes.
     pub(crate) async fn send(&mut self, bytes: &[u8], limit: Duration) -> Result<()> {
         for chunk in bytes.chunks(chunk_bytes(self.target)) {
-            self.await_answers(CHUNKS_AHEAD - 1, limit).await?;
-            self.unanswered
-                .push_back(self.target.ask(self.subject.as_bytes(), b"", chunk, Instant::now() + limit).await?);
+            let bytes = chunk.len().max(COUNTED_BYTES_MIN);
+            self.await_answers(self.window_bytes.saturating_sub(bytes), limit).await?;
+            let sent_at = Instant::now();
+            let asked = self.target.ask(self.subject.as_bytes(), b"", chunk, sent_at + limit).await?;
+            self.unanswered.push_back(Chunk { asked, bytes, sent_at });
+            self.unanswered_bytes += bytes;
         }
         Ok(())
     }
@@ -76,11 +94,14 @@ impl<'a> Restore<'a> {
         let _ = self.target.flush().await;
     }
 
-    async fn await_answers(&mut self, left_max: usize, limit: Duration) -> Result<()> {
-        while self.unanswered.len() > left_max
-            && let Some(oldest) = self.unanswered.pop_front()
-        {
-            let answer = oldest.answer(Instant::now() + limit).await?.payload;
+    async fn await_answers(&mut self, left_bytes_max: usize, limit: Duration) -> Result<()> {
+        while self.unanswered_bytes > left_bytes_max {
+            let Chunk { asked, bytes, sent_at } = self.unanswered.pop_front().expect("its bytes are counted");
+            let answer = asked.answer(Instant::now() + limit).await?.payload;
+            self.unanswered_bytes -= bytes;
+            let is_quick = sent_at.elapsed() < QUICK_ANSWER;
+            self.window_bytes =
+                if is_quick { WINDOW_BYTES_MAX.min(self.window_bytes + bytes) } else { self.window_bytes / 2 };
             if !answer.is_empty() {
                 self.check(&answer)?;
             }
