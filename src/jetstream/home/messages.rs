@@ -7,6 +7,7 @@ use foldhash::fast::RandomState;
 use super::answers::Answers;
 use super::batches::Batch;
 use super::consumers::pull::status;
+use super::consumers::ties::Witness;
 use super::pacing::Pacing;
 use super::requests::{Request, Served};
 use super::scans::Lane;
@@ -24,7 +25,6 @@ use crate::jetstream::api::requests::{DeleteMessageRequest, GetRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Outbox, Source};
 use crate::storage::log::{Message, Pending, StreamId};
-use crate::storage::shared::TieKind;
 use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
 use crate::storage::stream::Refused;
 use crate::wire::moves::MovedTo;
@@ -291,7 +291,7 @@ impl Home {
         let of = raw.stream(&self.streams)?;
         let config = &self.streams[of].config;
         if let Some(moved) = MovedTo::read(raw.passed.headers).filter(|_| !config.sealed && !config.deny_delete) {
-            self.consumers.ties.note(context, of, TieKind::Redrive, moved, true);
+            self.consumers.ties.note(context, of, Witness::Redrive, moved);
         }
         self.remove_message(context, &raw.requester(), of, request.seq, !request.no_erase);
         Ok(())

@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::attempts::{Attempt, Attempts, Outcome};
 use super::term_details::TermDetails;
-use super::ties::Ties;
+use super::ties::{Ties, Witness};
 use super::{ConsumerEntry, Consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
@@ -24,7 +24,6 @@ use crate::jetstream::home::{Context, Timer, Timers};
 use crate::shard::service::{Interest, Letter, Purpose, ServiceMessage, Subscription};
 use crate::storage::consumer::{Consumer, DeadLetter};
 use crate::storage::log::{Message, Pending};
-use crate::storage::shared::TieKind;
 use crate::storage::store::{ConsumerKey, Got, ReadError, Store};
 use crate::storage::stream::RefusalReason;
 use crate::wire::dead_letters as wire;
@@ -250,8 +249,7 @@ impl Consumers {
         match (error, awaited) {
             (None, _) => {
                 let moved = MovedTo { stream: work.target, seq: copy, created: None };
-                // Any other lower number is that of a later stream with this name.
-                work.ties.note(work.context, key.stream, TieKind::DeadLetter, moved, duplicate);
+                work.ties.note(work.context, key.stream, Witness::Target { is_duplicate: duplicate }, moved);
                 work.stored(seq);
             }
             (Some(AnswerError { description }), Some(attempt)) => {

@@ -19,7 +19,7 @@ pub(super) mod shared_pulls;
 pub(super) mod start;
 pub(super) mod tenures;
 mod term_details;
-mod ties;
+pub(super) mod ties;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};

@@ -8,6 +8,7 @@
 //! soon as it has been sent all there is, so that a work queue empties within a round trip.
 
 use super::pull::{last_delivery, status};
+use super::ties::Witness;
 use super::{ConsumerEntry, Consumers};
 use crate::base::clock::Tick;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig};
@@ -18,7 +19,6 @@ use crate::jetstream::home::{Context, Task, Timer, Timers};
 use crate::shard::service::{Letter, Outbox, Surroundings};
 use crate::storage::consumer::{MemberId, Reply};
 use crate::storage::log::Pending;
-use crate::storage::shared::TieKind;
 use crate::storage::store::{CONSUMERS_PER_TURN, ConsumerKey};
 use crate::wire::headers::header_value;
 use crate::wire::moves::MovedTo;
@@ -263,7 +263,7 @@ impl Consumers {
         let is_given = |seq: &u64| *seq <= context.draft(key.stream).last_seq();
         let Some(last) = header_value(headers, "Nats-Last-Stream").and_then(number).filter(is_given) else { return };
         if let Some(moved) = MovedTo::read(headers) {
-            self.ties.note(context, key.stream, TieKind::Copy, moved, false);
+            self.ties.note(context, key.stream, Witness::Copier(key.number), moved);
         }
         let Some((reply, info)) = context.store.with_consumer(key, |consumer| {
             // After a reset the receiver may have more than was sent again so far.

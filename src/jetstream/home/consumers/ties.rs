@@ -12,10 +12,22 @@ use crate::storage::store::Store;
 use crate::wire::moves::MovedTo;
 
 const IDENTITY: &[u8] = b"ties";
-/// Of one stream. The oldest gives way.
-const TIES_MAX: usize = 64;
+/// Of one stream and one kind. The oldest gives way.
+const TIES_MAX: usize = 1024;
 
-/// Those of one home, by the names of the streams that have taken.
+/// Who says that messages have moved.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::jetstream::home) enum Witness {
+    /// The answer to a dead letter.
+    Target {
+        is_duplicate: bool,
+    },
+    /// Whoever reads the consumer with this number. That may be another account, which must not push out the ties of others.
+    Copier(u32),
+    Redrive,
+}
+
+/// Those of one home. The name of a note is its kind, and what tells it from others of that.
 #[derive(Debug)]
 pub(in crate::jetstream::home) struct Ties(pub(super) LastingNotes);
 
@@ -34,25 +46,33 @@ impl Ties {
         self.0.under(store, of, b"").filter_map(|(_, tie)| Tie::decode(tie).ok()).collect()
     }
 
-    /// Has to come before the messages are let go of. With `may_be_late`, a higher number that is known stays.
+    /// Has to come before the messages are let go of.
     pub(in crate::jetstream::home) fn note(
         &mut self,
         context: &mut Context<'_>,
         of: StreamId,
-        kind: TieKind,
-        MovedTo { stream, seq, created }: MovedTo<'_>,
-        may_be_late: bool,
+        witness: Witness,
+        moved: MovedTo<'_>,
     ) {
-        let name = [stream.as_bytes(), &[kind as u8], &created.unwrap_or(0).to_be_bytes()].concat();
+        let MovedTo { stream, seq, created } = moved;
+        let taker = || [stream.as_bytes(), &created.unwrap_or(0).to_be_bytes()].concat();
+        let (kind, key, may_be_late) = match witness {
+            // Any other lower number is that of a later stream with this name.
+            Witness::Target { is_duplicate } => (TieKind::DeadLetter, taker(), is_duplicate),
+            Witness::Copier(consumer) => (TieKind::Copy, consumer.to_be_bytes().to_vec(), false),
+            Witness::Redrive => (TieKind::Redrive, taker(), true),
+        };
+        let start = [kind as u8];
+        let name = [&start, &key[..]].concat();
         match self.0.get(&context.store, of, &name).and_then(|tie| Tie::decode(tie).ok()) {
             Some(known) if may_be_late && known.seq >= seq => return,
             Some(_) => {}
+            None if self.0.under(&context.store, of, &start).count() < TIES_MAX => {}
             None => {
-                let all = Vec::from_iter(self.0.under(&context.store, of, b""));
-                let oldest = all.iter().min_by_key(|(_, tie)| Tie::decode(*tie).map_or(0, |tie| tie.time));
-                if let Some(oldest) = oldest.filter(|_| all.len() >= TIES_MAX).map(|(name, _)| name.to_vec()) {
-                    self.0.delete(context, of, &oldest);
-                }
+                let time = |(_, tie): &(&[u8], &[u8])| Tie::decode(*tie).map_or(0, |tie| tie.time);
+                let (oldest, _) = self.0.under(&context.store, of, &start).min_by_key(time).expect("there are many");
+                let oldest = [&start, oldest].concat();
+                self.0.delete(context, of, &oldest);
             }
         }
         let tie = Tie { stream: stream.to_owned(), seq, kind: kind.into(), time: context.now.time(), created };
