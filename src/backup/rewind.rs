@@ -25,8 +25,8 @@ pub(crate) struct Rewound {
     pub(crate) all: Found,
 }
 
-/// Goes back to the last point `before` a time that `is_wanted`. `None` if the archive has no such point that leads to `found`, which
-/// has the messages of all points from that time on.
+/// Goes back to the last point `before` a time that `is_wanted`, or else as far as the points lead. `None` if there is no such point.
+/// `found` has the messages of all points from that time on.
 pub(crate) async fn rewind(
     archive: &Archive,
     found: &Found,
@@ -38,30 +38,27 @@ pub(crate) async fn rewind(
     let read = async |name| read_point(archive, &found.folder, name).await.map(|(point, live)| (name, point, live));
     let mut earlier = pin!(stream::iter(names.into_iter().rev()).map(read).buffered(REQUESTS_MAX));
     // Of the points that were passed, the latest first: only what each has added, since all of each would be much.
-    let (mut added, mut later) = (Vec::new(), (found.point.clone(), found.live.clone()));
-    while let Some((name, point, live)) = earlier.try_next().await? {
-        if !later.1.may_follow(&live) {
+    let (mut added, mut reached, mut time) = (Vec::new(), (found.point.clone(), found.live.clone()), None);
+    while time.is_none() || !is_wanted(&reached.0) {
+        let Some((name, point, live)) = earlier.try_next().await?.filter(|(.., live)| reached.1.may_follow(live))
+        else {
             break;
-        }
-        let (Point { mut chunks, bytes, .. }, later_live) = std::mem::replace(&mut later, (point, live));
-        let (point, live) = &later;
-        chunks.retain(|chunk| chunk.last > live.last());
+        };
+        let last = live.last();
+        let (Point { mut chunks, bytes, .. }, later) = std::mem::replace(&mut reached, (point, live));
+        chunks.retain(|chunk| chunk.last > last);
         let bytes = bytes.min(chunks.iter().map(|it| it.object.bytes + it.count * RECORD_BYTES_MAX).sum());
-        added.push((chunks, bytes, later_live.after(live.last())));
-        if !is_wanted(point) {
-            continue;
-        }
-        let (mut point, mut live) = later;
-        let (last_seq, chunks) = (live.last(), std::mem::take(&mut point.chunks));
-        let mut all = Point { chunks, bytes: point.bytes, ..found.point.clone() };
-        for (chunks, bytes, new) in added.into_iter().rev() {
-            all.chunks.extend(chunks);
-            all.bytes += bytes;
-            live.extend(&new);
-        }
-        let like = |time, point, live| Found { folder: found.folder.clone(), time, point, live, ..*found };
-        let items = like(name.time, point, Live::default());
-        return Ok(Some(Rewound { items, last_seq, all: like(found.time, all, live) }));
+        added.push((chunks, bytes, later.after(last)));
+        time = Some(name.time);
     }
-    Ok(None)
+    let (Some(time), (mut point, mut live)) = (time, reached) else { return Ok(None) };
+    let (last_seq, chunks) = (live.last(), std::mem::take(&mut point.chunks));
+    let mut all = Point { chunks, bytes: point.bytes, ..found.point.clone() };
+    for (chunks, bytes, new) in added.into_iter().rev() {
+        all.chunks.extend(chunks);
+        all.bytes += bytes;
+        live.extend(&new);
+    }
+    let like = |time, point, live| Found { folder: found.folder.clone(), time, point, live, ..*found };
+    Ok(Some(Rewound { items: like(time, point, Live::default()), last_seq, all: like(found.time, all, live) }))
 }

@@ -11,11 +11,15 @@ use super::{Archive, Origin, back_up};
 use crate::support::{TIMEOUT, run, wait_until};
 
 impl Archive {
+    fn points_of(&self, stream: &str) -> Vec<PathBuf> {
+        let folder = HEXLOWER.encode(&Sha256::digest(format!("{stream} $G"))[..16]);
+        self.objects("points").into_iter().filter(|path| path.to_string_lossy().contains(&folder)).collect()
+    }
+
     /// As if the server of a stream had written no point but the `earlier` ones.
     fn drop_later_points(&self, stream: &str, earlier: &[PathBuf]) {
-        let folder = HEXLOWER.encode(&Sha256::digest(format!("{stream} $G"))[..16]);
-        let mut later = self.objects("points");
-        later.retain(|path| !earlier.contains(path) && path.to_string_lossy().contains(&folder));
+        let mut later = self.points_of(stream);
+        later.retain(|path| !earlier.contains(path));
         assert!(!later.is_empty(), "{stream} has no later point");
         later.into_iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
     }
@@ -261,4 +265,24 @@ fn a_mirror_that_is_behind_its_own_mirror_leaves_no_gap() {
     let (mut target, _) = archive.restore_into_server(0);
     target.api.store("O", 1);
     wait_until("both go on", TIMEOUT, || ["M", "N"].map(|name| target.api.messages(name)) == [4, 4]);
+}
+
+#[test]
+fn a_queue_goes_back_to_its_first_point_if_that_is_not_far_enough() {
+    let archive = Archive::directory();
+    let (mut origin, earlier) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
+    origin.add_worker();
+    origin.fail_next(1);
+    back_up(&origin.server);
+    origin.fail_next(2);
+    back_up(&origin.server);
+    archive.drop_later_points("FAILED", &earlier);
+    archive
+        .points_of("JOBS")
+        .iter()
+        .filter(|path| earlier.contains(path))
+        .for_each(|path| std::fs::remove_file(path).unwrap());
+    let (mut target, said) = archive.restore_into_server(0);
+    assert!(said.contains("before its earliest point"), "{said}");
+    assert_eq!(fetch(&mut target.api, "JOBS", "worker", true), 2);
 }

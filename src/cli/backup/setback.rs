@@ -58,6 +58,10 @@ impl<'a> Setbacks<'a> {
         Self(searches)
     }
 
+    pub(super) fn has(&self, found: &Found) -> bool {
+        self.0.contains_key(&*found.point.name)
+    }
+
     /// That of a stream, if it has one, and what to say of it. The text is empty or begins with a semicolon.
     pub(super) async fn of(
         &self,
@@ -71,7 +75,7 @@ impl<'a> Setbacks<'a> {
         let mut remark = String::new();
         if let Some(outcome) = search.dead_end.clone() {
             outcome.map_err(alone)?;
-            remark = format!("; {takers} lacks some of its messages, and no earlier point has them");
+            remark = format!("; {takers} lacks messages that had left it before its earliest point");
         }
         let Some(Rewound { items, last_seq, all }) = &search.rewound else { return Ok((None, remark)) };
         let time = WireTime(Some(items.time)).text();
@@ -98,7 +102,10 @@ impl<'a> Search<'a> {
         let (all, reached) = self.rewound.as_ref().map_or((found, found), |it| (&it.all, &it.items));
         if self.dead_end.is_none() && !is_met(&reached.point) {
             match rewind(archive, all, reached.time, is_met).await {
-                Ok(Some(rewound)) => self.rewound = Some(rewound),
+                Ok(Some(rewound)) => {
+                    self.dead_end = (!is_met(&rewound.items.point)).then_some(Ok(()));
+                    self.rewound = Some(rewound);
+                }
                 outcome => self.dead_end = Some(outcome.map(drop).map_err(Error::from)),
             }
         }
@@ -127,12 +134,15 @@ impl Setback<'_> {
 
     /// Gives the entry of a consumer its earlier state. One that was not there yet begins again.
     pub(super) fn apply(&self, name: &[u8], consumer: &mut Value) {
-        let earlier = self.consumers.get(name).filter(|earlier| earlier["created"] == consumer["created"]);
-        let config = &consumer["config"];
+        let (namesake, config) = (self.consumers.get(name), &consumer["config"]);
+        let earlier = namesake.filter(|earlier| earlier["created"] == consumer["created"]);
         let passed = match config["deliver_policy"].as_str() {
             Some("all") => 0,
             Some("by_start_sequence") => config["opt_start_seq"].as_u64().unwrap_or(0).saturating_sub(1),
-            _ => consumer["state"]["ack_floor"]["stream_seq"].as_u64().unwrap_or(0).min(self.last_seq),
+            _ => namesake.unwrap_or(consumer)["state"]["ack_floor"]["stream_seq"]
+                .as_u64()
+                .unwrap_or(0)
+                .min(self.last_seq),
         };
         let begun = || json!({"delivered": {"stream_seq": passed}, "ack_floor": {"stream_seq": passed}});
         consumer["state"] = earlier.map_or_else(begun, |earlier| earlier["state"].clone());

@@ -93,7 +93,12 @@ async fn restore(
     });
     let Some(mut restore) = begun.await? else {
         progress.bar.inc(Contents::bytes(found));
-        return Ok("it is there already, and is left as it is".to_owned());
+        let advice =
+            "; unless it was restored with all the others, delete it and those that feed it, and run this again";
+        return Ok(format!(
+            "it is there already, and is left as it is{}",
+            if setbacks.has(found) { advice } else { "" }
+        ));
     };
     let (setback, mut remark) = setback?;
     let setback = setback.as_ref();
