@@ -13,6 +13,7 @@ use super::error::{Cause, Error, Result};
 use crate::jetstream::api::errors::STREAM_NAME_IN_USE;
 use crate::wire::client::OwnedMessage;
 
+const FIRST_CHUNK_BYTES: usize = 16 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// What is sent ahead of the answers, so that a distant server need not wait for the next chunk.
 const WINDOW_BYTES_MAX: usize = 2 << 20;
@@ -66,8 +67,11 @@ impl<'a> Restore<'a> {
     }
 
     /// A failure may be that of earlier bytes.
-    pub(crate) async fn send(&mut self, bytes: &[u8], limit: Duration) -> Result<()> {
-        for chunk in bytes.chunks(chunk_bytes(self.target)) {
+    pub(crate) async fn send(&mut self, mut rest: &[u8], limit: Duration) -> Result<()> {
+        while !rest.is_empty() {
+            let chunk;
+            (chunk, rest) =
+                rest.split_at(self.window_bytes.max(FIRST_CHUNK_BYTES).min(chunk_bytes(self.target)).min(rest.len()));
             let bytes = chunk.len().max(COUNTED_BYTES_MIN);
             self.await_answers(self.window_bytes.saturating_sub(bytes), limit).await?;
             let sent_at = Instant::now();
