@@ -8,11 +8,11 @@ use crate::jetstream::home::Context;
 use crate::jetstream::home::notes::LastingNotes;
 use crate::storage::log::StreamId;
 use crate::storage::shared::{Tie, TieKind};
-use crate::storage::store::Store;
+use crate::storage::store::{ConsumerKey, Store};
 use crate::wire::moves::MovedTo;
 
 const IDENTITY: &[u8] = b"ties";
-/// Of one stream and one kind. The oldest gives way.
+/// Of one stream and one kind. The oldest gives way, unless its consumer still exists.
 const TIES_MAX: usize = 1024;
 
 /// Who says that messages have moved.
@@ -70,9 +70,14 @@ impl Ties {
             None if self.0.under(&context.store, of, &start).count() < TIES_MAX => {}
             None => {
                 let time = |(_, tie): &(&[u8], &[u8])| Tie::decode(*tie).map_or(0, |tie| tie.time);
-                let (oldest, _) = self.0.under(&context.store, of, &start).min_by_key(time).expect("there are many");
-                let oldest = [&start, oldest].concat();
-                self.0.delete(context, of, &oldest);
+                let is_in_use = |key: &[u8]| {
+                    let number = key.try_into().ok().filter(|_| kind == TieKind::Copy).map(u32::from_be_bytes);
+                    number.is_some_and(|number| context.store.consumer(ConsumerKey { stream: of, number }).is_some())
+                };
+                let unused = self.0.under(&context.store, of, &start).filter(|(key, _)| !is_in_use(key));
+                if let Some(oldest) = unused.min_by_key(time).map(|(key, _)| [&start, key].concat()) {
+                    self.0.delete(context, of, &oldest);
+                }
             }
         }
         let tie = Tie { stream: stream.to_owned(), seq, kind: kind.into(), time: context.now.time(), created };
