@@ -11,17 +11,17 @@ use super::{Archive, Origin, back_up};
 use crate::support::{TIMEOUT, run, wait_until};
 
 impl Archive {
-    fn points_of(&self, stream: &str) -> Vec<PathBuf> {
+    fn drop_points(&self, stream: &str, is_dropped: impl Fn(&PathBuf) -> bool) {
         let folder = HEXLOWER.encode(&Sha256::digest(format!("{stream} $G"))[..16]);
-        self.objects("points").into_iter().filter(|path| path.to_string_lossy().contains(&folder)).collect()
+        let mut points = self.objects("points");
+        points.retain(|path| is_dropped(path) && path.to_string_lossy().contains(&folder));
+        assert!(!points.is_empty(), "{stream} has no such point");
+        points.into_iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
     }
 
     /// As if the server of a stream had written no point but the `earlier` ones.
     fn drop_later_points(&self, stream: &str, earlier: &[PathBuf]) {
-        let mut later = self.points_of(stream);
-        later.retain(|path| !earlier.contains(path));
-        assert!(!later.is_empty(), "{stream} has no later point");
-        later.into_iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
+        self.drop_points(stream, |path| !earlier.contains(path));
     }
 
     /// A new server, and what a restore into it has said.
@@ -277,12 +277,23 @@ fn a_queue_goes_back_to_its_first_point_if_that_is_not_far_enough() {
     origin.fail_next(2);
     back_up(&origin.server);
     archive.drop_later_points("FAILED", &earlier);
-    archive
-        .points_of("JOBS")
-        .iter()
-        .filter(|path| earlier.contains(path))
-        .for_each(|path| std::fs::remove_file(path).unwrap());
+    archive.drop_points("JOBS", |path| earlier.contains(path));
     let (mut target, said) = archive.restore_into_server(0);
     assert!(said.contains("before its earliest point"), "{said}");
     assert_eq!(fetch(&mut target.api, "JOBS", "worker", true), 2);
+}
+
+#[test]
+fn a_queue_stays_as_it_is_if_going_back_gains_nothing() {
+    let archive = Archive::directory();
+    let (mut origin, earlier) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
+    origin.add_worker();
+    origin.fail_next(1);
+    back_up(&origin.server);
+    assert_eq!(fetch(&mut origin.api, "JOBS", "worker", true), 2);
+    back_up(&origin.server);
+    archive.drop_later_points("FAILED", &earlier);
+    archive.drop_points("JOBS", |path| earlier.contains(path));
+    let (mut target, said) = archive.restore_into_server(0);
+    assert_eq!(target.api.messages("JOBS"), 0, "{said}");
 }

@@ -14,7 +14,7 @@ use crate::backup::rewind::{Rewound, rewind};
 use crate::cli::remote::error::{Error, Result};
 use crate::jetstream::api::archive::CONSUMERS;
 use crate::jetstream::api::time::WireTime;
-use crate::storage::shared::TieKind;
+use crate::storage::shared::{Tie, TieKind};
 
 /// How far the streams of one account go back.
 pub(super) struct Setbacks<'a>(HashMap<&'a str, Search<'a>>);
@@ -26,8 +26,9 @@ struct Search<'a> {
     takers: BTreeSet<&'a str>,
     /// Otherwise only its consumers have gone on.
     has_lost_messages: bool,
-    /// It cannot go back far enough: there is no such point, or reading has failed.
-    dead_end: Option<Result<()>>,
+    /// Ties that are unmet even in its earliest point. Going back does not help those.
+    hopeless: Vec<Tie>,
+    failure: Option<Error>,
 }
 
 /// A stream goes on from an earlier point, so that it gives messages again.
@@ -58,8 +59,9 @@ impl<'a> Setbacks<'a> {
         Self(searches)
     }
 
-    pub(super) fn has(&self, found: &Found) -> bool {
-        self.0.contains_key(&*found.point.name)
+    /// The streams for whose sake one would go back, for people.
+    pub(super) fn takers(&self, found: &Found) -> Option<String> {
+        self.0.get(&*found.point.name).map(|search| list(&search.takers))
     }
 
     /// That of a stream, if it has one, and what to say of it. The text is empty or begins with a semicolon.
@@ -72,11 +74,11 @@ impl<'a> Setbacks<'a> {
         let Some(search) = self.0.get(&*found.point.name) else { return Ok((None, String::new())) };
         let takers = list(&search.takers);
         let alone = |error: Error| format!("{error}; --stream restores it without what {takers} lacks");
-        let mut remark = String::new();
-        if let Some(outcome) = search.dead_end.clone() {
-            outcome.map_err(alone)?;
-            remark = format!("; {takers} lacks messages that had left it before its earliest point");
-        }
+        search.failure.clone().map_or(Ok(()), Err).map_err(alone)?;
+        let remark = match list(&search.hopeless.iter().map(|tie| &*tie.stream).collect()) {
+            takers if takers.is_empty() => takers,
+            takers => format!("; {takers} lacks messages that had left it before its earliest point"),
+        };
         let Some(Rewound { items, last_seq, all }) = &search.rewound else { return Ok((None, remark)) };
         let time = WireTime(Some(items.time)).text();
         let consumers = consumers_of(archive, items).await.map_err(alone)?;
@@ -98,15 +100,21 @@ impl<'a> Search<'a> {
             self.takers.insert(&tie.stream);
             self.has_lost_messages |= config["retention"] != "limits" || tie.kind() == TieKind::Redrive;
         }
-        let is_met = |point: &Point| ties.unmet(point).next().is_none();
-        let (all, reached) = self.rewound.as_ref().map_or((found, found), |it| (&it.all, &it.items));
-        if self.dead_end.is_none() && !is_met(&reached.point) {
+        while self.failure.is_none() {
+            let is_hopeless = |tie: &Tie| {
+                self.hopeless.iter().any(|it| (&it.stream, it.kind, it.seq) == (&tie.stream, tie.kind, tie.seq))
+            };
+            let is_met = |point: &Point| ties.unmet(point).all(is_hopeless);
+            let (all, reached) = self.rewound.as_ref().map_or((found, found), |it| (&it.all, &it.items));
+            if is_met(&reached.point) {
+                break;
+            }
             match rewind(archive, all, reached.time, is_met).await {
-                Ok(Some(rewound)) => {
-                    self.dead_end = (!is_met(&rewound.items.point)).then_some(Ok(()));
-                    self.rewound = Some(rewound);
+                Ok(Some(rewound)) if is_met(&rewound.items.point) => self.rewound = Some(rewound),
+                Ok(earliest) => {
+                    self.hopeless.extend(ties.unmet(&earliest.as_ref().map_or(reached, |it| &it.items).point).cloned())
                 }
-                outcome => self.dead_end = Some(outcome.map(drop).map_err(Error::from)),
+                Err(error) => self.failure = Some(error.into()),
             }
         }
         let rewound = self.rewound.as_ref().filter(|_| self.has_lost_messages);
@@ -139,10 +147,10 @@ impl Setback<'_> {
         let passed = match config["deliver_policy"].as_str() {
             Some("all") => 0,
             Some("by_start_sequence") => config["opt_start_seq"].as_u64().unwrap_or(0).saturating_sub(1),
-            _ => namesake.unwrap_or(consumer)["state"]["ack_floor"]["stream_seq"]
-                .as_u64()
-                .unwrap_or(0)
-                .min(self.last_seq),
+            _ => {
+                let floor = |it: &Value| it["state"]["ack_floor"]["stream_seq"].as_u64().unwrap_or(0);
+                floor(consumer).min(namesake.map_or(self.last_seq, floor))
+            }
         };
         let begun = || json!({"delivered": {"stream_seq": passed}, "ack_floor": {"stream_seq": passed}});
         consumer["state"] = earlier.map_or_else(begun, |earlier| earlier["state"].clone());

@@ -93,11 +93,14 @@ async fn restore(
     });
     let Some(mut restore) = begun.await? else {
         progress.bar.inc(Contents::bytes(found));
-        let advice =
-            "; unless it was restored with all the others, delete it and those that feed it, and run this again";
+        let doubt = |takers| {
+            format!(
+                "; unless it was restored together with {takers}, messages that it has given away may be missing there"
+            )
+        };
         return Ok(format!(
             "it is there already, and is left as it is{}",
-            if setbacks.has(found) { advice } else { "" }
+            setbacks.takers(found).map(doubt).unwrap_or_default()
         ));
     };
     let (setback, mut remark) = setback?;
