@@ -286,8 +286,8 @@ fn one_message_of_a_bucket_takes_two_requests_and_a_backup_has_them_all() {
     }
     back_up(&origin.server);
     origin.restart();
-    // The first listings of the source and of the stream's folder.
-    wait_until("the start is over", TIMEOUT, || metric(&origin.server, "leat_tiering_requests_total") >= 4);
+    // The first listings of the source and of the stream's folder, and the check of the anchor.
+    wait_until("the start is over", TIMEOUT, || metric(&origin.server, "leat_tiering_requests_total") >= 5);
     let requests = metric(&origin.server, "leat_tiering_requests_total");
     assert_eq!(origin.get(&json!({"seq": 300}))["message"]["seq"], 300);
     assert!(metric(&origin.server, "leat_tiering_requests_total") <= requests + 2);
