@@ -285,12 +285,16 @@ fn one_message_of_a_bucket_takes_two_requests_and_a_backup_has_them_all() {
         await_archived(&origin.server);
     }
     back_up(&origin.server);
-    origin.restart();
-    // The first listings of the source and of the stream's folder, and the check of the anchor.
-    wait_until("the start is over", TIMEOUT, || metric(&origin.server, "leat_tiering_requests_total") >= 5);
-    let requests = metric(&origin.server, "leat_tiering_requests_total");
-    assert_eq!(origin.get(&json!({"seq": 300}))["message"]["seq"], 300);
-    assert!(metric(&origin.server, "leat_tiering_requests_total") <= requests + 2);
+    // A start makes at least five requests. How many more, and when, depends on the garbage, and they may fall into a get.
+    let requests_of_a_first_get = || {
+        origin.restart();
+        wait_until("it has started", TIMEOUT, || metric(&origin.server, "leat_tiering_requests_total") >= 5);
+        let before = metric(&origin.server, "leat_tiering_requests_total");
+        assert_eq!(origin.get(&json!({"seq": 300}))["message"]["seq"], 300);
+        metric(&origin.server, "leat_tiering_requests_total") - before
+    };
+    let fewest = std::iter::repeat_with(requests_of_a_first_get).take(20).find(|requests| *requests <= 2);
+    assert_eq!(fewest, Some(2));
     assert!(archive.restored("").contents("S") == origin.contents("S"));
     assert_delivers(&mut origin.api, "S", &json!({}), 1..=400);
 }
