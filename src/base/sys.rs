@@ -291,6 +291,32 @@ pub(crate) fn register_membarrier() -> io::Result<()> {
     outcome(code).map(drop)
 }
 
+/// Signals that stay pending until a thread asks for them.
+pub(crate) struct BlockedSignals(libc::sigset_t);
+
+impl BlockedSignals {
+    /// Blocks them in the calling thread, and in all that it starts from now on.
+    pub(crate) fn new(signals: impl Iterator<Item = i32>) -> Self {
+        // SAFETY: a sigset_t is a bit array; all bits clear is the empty set.
+        let mut set = unsafe { mem::zeroed() };
+        for signal in signals {
+            // SAFETY: `set` is live and writable.
+            assert_eq!(unsafe { libc::sigaddset(&mut set, signal) }, 0, "{signal} is no signal");
+        }
+        // SAFETY: `set` is live, and the former mask is not asked for.
+        assert_eq!(unsafe { libc::pthread_sigmask(libc::SIG_BLOCK, &set, ptr::null_mut()) }, 0);
+        Self(set)
+    }
+
+    /// Takes the pending one with the lowest number, or else the next one that comes.
+    pub(crate) fn wait(&self) -> i32 {
+        let mut signal = 0;
+        // SAFETY: both are live, and `signal` is writable.
+        assert_eq!(unsafe { libc::sigwait(&self.0, &mut signal) }, 0);
+        signal
+    }
+}
+
 /// Sends a signal to a process.
 pub(crate) fn kill(pid: i32, signal: i32) -> io::Result<()> {
     // SAFETY: kill takes no pointers.

@@ -58,12 +58,13 @@ fn read_again(arguments: &[OsString]) -> Result<(Options, Vec<String>), String> 
 
 fn serve(mut options: Options, warnings: &[String], read_again: control::ReadAgain<'_>) -> ExitCode {
     // Before the log has a thread: some of what is prepared must happen while there is only one.
+    let signals = control::signals::block();
     let prepared = host::prepare(&mut options);
     let logging = match Logging::install(&LogConfig::from(&options)) {
         Ok(logging) => logging,
         Err(error) => return refuse(&error.to_string(), options.log_format),
     };
-    match control::run(options, prepared, warnings, &logging, read_again, store_tool::plan_import) {
+    match control::run(options, prepared, signals, warnings, &logging, read_again, store_tool::plan_import) {
         Ok(()) => ExitCode::SUCCESS,
         // The log has the line.
         Err(_) => ExitCode::from(CliError::EXIT_CODE),

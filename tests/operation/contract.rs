@@ -28,6 +28,7 @@ shard_suite!(one_shard = 1, three_shards = 3 => {
     signals_may_be_sent_by_the_binary,
     lame_duck_without_clients_ends_at_once,
     lame_duck_lets_clients_go,
+    sigterm_does_not_overtake_lame_duck_mode,
     trace_shows_the_protocol_but_no_secrets,
     a_token_is_not_logged,
     refusals_are_logged,
@@ -278,6 +279,19 @@ fn lame_duck_without_clients_ends_at_once(shards: usize) {
     server.signal(libc::SIGUSR2);
     assert_eq!(exit_code(&mut server), Some(0));
     assert!(server.stderr().contains("Entering lame duck mode"), "{}", server.stderr());
+}
+
+/// Kubernetes sends both signals in a row, and a busy server finds both pending.
+fn sigterm_does_not_overtake_lame_duck_mode(shards: usize) {
+    skip_on_peer("its handlers run in any order");
+    for _ in 0..10 {
+        let mut server = lame_duck_server(shards);
+        [libc::SIGSTOP, libc::SIGUSR2, libc::SIGTERM, libc::SIGCONT]
+            .into_iter()
+            .for_each(|signal| server.signal(signal));
+        assert_eq!(exit_code(&mut server), Some(0));
+        assert!(server.stderr().contains("Entering lame duck mode"), "{}", server.stderr());
+    }
 }
 
 /// In lame duck mode new connections are refused, clients that understand it get INFO with `ldm`, go on working for the

@@ -33,6 +33,7 @@ use crate::auth::AccessTable;
 use crate::auth::accounts::trust::AccountTokens;
 use crate::backup::Archivers;
 use crate::base::clock::Moment;
+use crate::base::sys::BlockedSignals;
 use crate::base::version;
 use crate::config::{Options, host_and_port};
 use crate::host::logging::{FATAL, Logging};
@@ -79,21 +80,30 @@ struct Launcher<'a> {
     plan_import: PlanImport,
 }
 
-/// Runs a server until a signal ends it. `prepared` is what [`host::prepare`] found. The error is one line for standard
-/// error; it has been logged as fatal.
+/// Runs a server until a signal ends it. `prepared` is what [`host::prepare`] found, and `signals` are of
+/// [`signals::block`]. The error is one line for standard error; it has been logged as fatal.
 ///
 /// # Errors
 /// When the server cannot be started.
 pub(crate) fn run(
     options: Options,
     prepared: Result<Prepared, Problem>,
+    signals: BlockedSignals,
     warnings: &[String],
     logging: &Logging,
     read_again: ReadAgain<'_>,
     plan_import: PlanImport,
 ) -> Result<(), String> {
     let (sender, events) = bounded(EVENTS_QUEUED);
-    let outcome = match start(options, prepared, warnings, plan_import, sender, events.clone()) {
+    // The control thread may be waiting for a predecessor, and shall not when the server is to end.
+    let announce = |event: ControlEvent| {
+        if event.is_last() {
+            predecessor::cancel()
+        }
+    };
+    let watched =
+        signals::watch(signals, sender, announce).map_err(|error| format!("Error setting up signals: {error}"));
+    let outcome = match watched.and_then(|()| start(options, prepared, warnings, plan_import, events.clone())) {
         Ok(running) => running.wait(Launcher { logging, read_again, plan_import }),
         Err(reason) if predecessor::is_cancelled() => {
             // The signal has been announced, and may still be on its way.
@@ -118,17 +128,9 @@ fn start(
     prepared: Result<Prepared, Problem>,
     warnings: &[String],
     plan_import: PlanImport,
-    sender: Sender<ControlEvent>,
     events: Receiver<ControlEvent>,
 ) -> Result<Running, String> {
     let Prepared { problems, cores } = prepared.map_err(|problem| problem.to_string())?;
-    // The control thread may be waiting for a predecessor, and shall not when the server is to end.
-    let announce = |event: ControlEvent| {
-        if event.is_last() {
-            predecessor::cancel()
-        }
-    };
-    signals::watch(sender, announce).map_err(|error| format!("Error setting up signals: {error}"))?;
     tracing::info!("Starting leat");
     tracing::info!("  Version:  {} (nats-server {})", version::VERSION, version::COMPATIBLE_WITH);
     if let Some(name) = &options.server_name {

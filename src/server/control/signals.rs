@@ -2,13 +2,17 @@
 //!
 //! Owns the one thread that receives signals. It decides nothing: it turns each signal into a [`ControlEvent`] on the
 //! control thread's channel.
+//!
+//! There are no handlers, since those run on any thread and can overtake each other. The kernel gives out the lowest number first,
+//! so a SIGTERM that follows a SIGUSR2 at once, as in Kubernetes, always finds the server in lame duck mode.
 
 use std::io;
 use std::thread;
 
 use crossbeam_channel::Sender;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
-use signal_hook::iterator::{Handle, Signals};
+use libc::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
+
+use crate::base::sys::BlockedSignals;
 
 /// What a signal asks of the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,51 +49,29 @@ impl ControlEvent {
     }
 }
 
-/// Starts to receive signals; from here on none of them ends the process by itself.
-///
-/// When the channel is full the signal thread waits, and further signals of a kind merge into one, as signals do.
-/// `announce` gets each event before the channel does, for a control thread that is busy. Closing the handle ends the
-/// thread; signals are caught and forgotten then.
-pub(crate) fn watch(
-    events: Sender<ControlEvent>,
-    announce: impl Fn(ControlEvent) + Send + 'static,
-) -> io::Result<Handle> {
-    let mut signals = Signals::new(EVENTS.iter().map(|(signal, _, _)| *signal))?;
-    let handle = signals.handle();
-    thread::Builder::new().name("leat-signals".to_owned()).spawn(move || {
-        for signal in signals.forever() {
-            let event = EVENTS.iter().find(|(known, _, _)| *known == signal);
-            if let Some((_, event, _)) = event {
-                announce(*event);
-                if events.send(*event).is_err() {
-                    return;
-                }
-            }
-        }
-    })?;
-    Ok(handle)
+/// From here on no signal of the table ends the process by itself. It has to have only one thread.
+pub(crate) fn block() -> BlockedSignals {
+    BlockedSignals::new(EVENTS.iter().map(|(signal, _, _)| *signal))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crossbeam_channel::bounded;
-    use signal_hook::low_level::raise;
-    use std::time::Duration;
-
-    /// Every signal of the table arrives as its event, and none of them ends the process.
-    #[test]
-    fn signals_become_events() {
-        let (sender, receiver) = bounded(8);
-        let (announced, announcements) = bounded(8);
-        let watch = watch(sender, move |event| announced.send(event).unwrap()).unwrap();
-        for (signal, event, name) in EVENTS {
-            raise(*signal).unwrap();
-            assert_eq!(receiver.recv_timeout(Duration::from_secs(10)), Ok(*event));
-            assert_eq!(announcements.try_recv(), Ok(*event));
-            assert_eq!(event.signal_name(), *name);
+/// Starts to receive the signals, also those that have come since [`block`].
+///
+/// When the channel is full the signal thread waits, and further signals of a kind merge into one, as signals do.
+/// `announce` gets each event before the channel does, for a control thread that is busy.
+pub(crate) fn watch(
+    signals: BlockedSignals,
+    events: Sender<ControlEvent>,
+    announce: impl Fn(ControlEvent) + Send + 'static,
+) -> io::Result<()> {
+    let receive = move || {
+        loop {
+            let signal = signals.wait();
+            let (_, event, _) = EVENTS.iter().find(|(known, _, _)| *known == signal).expect("no other is awaited");
+            announce(*event);
+            if events.send(*event).is_err() {
+                return;
+            }
         }
-        watch.close();
-        assert!(receiver.recv_timeout(Duration::from_secs(10)).is_err());
-    }
+    };
+    thread::Builder::new().name("leat-signals".to_owned()).spawn(receive).map(drop)
 }
