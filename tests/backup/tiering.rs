@@ -328,14 +328,17 @@ fn a_new_replica_copies_only_the_local_part_and_can_lead() {
 }
 
 #[test]
-fn a_follower_with_another_archive_warns_before_it_has_to_lead() {
-    let archives = [Archive::directory(), Archive::directory()];
-    let cluster = Cluster::start_with(&[1; 3], |number, settings| settings.top += &block(&archives[number / 2], "1h"));
+fn followers_with_another_archive_or_none_warn_before_they_have_to_lead() {
+    let blocks = [Archive::directory(), Archive::directory()].map(|archive| (block(&archive, "1h"), archive));
+    let cluster = Cluster::start_with(&[1; 3], |number, settings| {
+        settings.top += blocks.get(number).map_or("", |(block, _)| block);
+    });
     let mut caller = cluster.caller(0);
     caller.expect("STREAM.CREATE.S", &json!({"name": "S", "num_replicas": 3}));
     cluster.make_leader("S", 0);
     (1..=20).for_each(|seq| _ = caller.store("S", &payload(seq)));
-    await_doubt(&cluster[2]);
+    await_doubt(&cluster[1]);
+    wait_until("it is told", TIMEOUT, || cluster[2].get("/healthz").body.contains("none is open"));
 }
 
 #[test]

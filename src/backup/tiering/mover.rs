@@ -181,9 +181,9 @@ impl Mover<'_> {
         }
         self.streams.extend(former.into_iter().filter(|(_, tracked)| tracked.is_busy));
         if let [first, others @ ..] = &left_out[..] {
+            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
             tracing::warn!(
-                "Tiering: local_age and local_bytes have no effect on {first} and {} more; see leat manual tiering",
-                others.len()
+                "Tiering: local_age and local_bytes have no effect on {first}{more}; see leat manual tiering"
             );
         }
     }

@@ -307,7 +307,7 @@ impl Service for Persistence {
             warnings: aside
                 .chain(self.jetstream.iter().flat_map(JetStream::warnings))
                 .chain(self.streaming.as_ref().and_then(|it| it.warning()))
-                .chain(self.exports.tiers.warning())
+                .chain(self.exports.tiers.warning(&self.logs))
                 .collect(),
             details,
         }

@@ -17,8 +17,8 @@ pub(super) struct Tiers {
     sender: Option<Option<ReadSender>>,
     /// They wait for a commit.
     plannings: Vec<Planning>,
-    /// A read has failed because no archive is open.
-    lacks_archive: bool,
+    /// The log says that a read has failed because no archive is open.
+    has_complained: bool,
 }
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl Tiers {
         let (now, instance) = (services.now, services.instance);
         match task {
             TierTask::Attach(sender) => {
-                (self.lacks_archive, self.sender) = (self.lacks_archive && sender.is_none(), Some(sender))
+                (self.has_complained, self.sender) = (self.has_complained && sender.is_none(), Some(sender))
             }
             TierTask::Survey(after, policies, answer) => {
                 let (places, next) = services.page(after);
@@ -101,7 +101,7 @@ impl Tiers {
                 sender.send(Place { instance, log, of: read.of }, read);
                 continue;
             }
-            if !std::mem::replace(&mut self.lacks_archive, true) {
+            if !std::mem::replace(&mut self.has_complained, true) {
                 tracing::error!("{NO_ARCHIVE}");
             }
             store.reader().archive_read_ended(now.tick(), read.id, Err(ArchiveFault::Unavailable));
@@ -109,13 +109,15 @@ impl Tiers {
         has_any
     }
 
-    pub(super) fn warning(&self) -> Option<String> {
-        self.lacks_archive.then(|| NO_ARCHIVE.to_owned())
+    /// Does not wait for a read to fail, since a follower makes none until it has to lead.
+    pub(super) fn warning(&self, logs: &[SharedLog]) -> Option<String> {
+        let is_closed = matches!(self.sender, Some(None));
+        (is_closed && logs.iter().any(|log| log.store.streams.has_archived())).then(|| NO_ARCHIVE.to_owned())
     }
 }
 
 const NO_ARCHIVE: &str =
-    "Streams have messages in an archive, and none is open: see the block `tiering` in leat manual tiering";
+    "Streams have messages in an archive, and none is open: it cannot be reached, or the block `tiering` is missing";
 
 /// `None` for a stream that has neither a policy nor objects.
 fn survey(services: &mut Services<'_>, policies: &Policies, place @ Place { log, of, .. }: Place) -> Option<Surveyed> {

@@ -38,6 +38,11 @@ impl Streams {
         Self { slots, ..Self::default() }
     }
 
+    /// Whether any has messages in an archive.
+    pub(crate) fn has_archived(&self) -> bool {
+        self.slots.values().filter_map(|slot| slot.stream.tier()).any(|tier| !tier.objects.is_empty())
+    }
+
     /// Adds an empty stream, in place of one with its number.
     pub(super) fn insert(&mut self, of: StreamId, slot: Box<StreamSlot>) {
         debug_assert_eq!(slot.memory.bytes(), 0, "{of:?} begins empty");
