@@ -79,6 +79,10 @@ fn open_bucket(bucket: &Bucket) -> object_store::Result<impl ObjectStore + use<>
 impl Archive {
     /// Makes no request.
     pub(crate) fn open(location: &Location, keys: &Keys) -> Result<Self> {
+        if let Location::Directory(path) = location {
+            // The library's words for this are about itself.
+            std::fs::metadata(path).map_err(|error| failure(location, &error))?;
+        }
         let store: object_store::Result<Box<dyn ObjectStore>> = match location {
             Location::Directory(path) => LocalFileSystem::new_with_prefix(path)
                 .map(|store| Box::new(store.with_fsync(true).with_automatic_cleanup(true)) as _),

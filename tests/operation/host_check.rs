@@ -168,6 +168,15 @@ fn certificates_out_of_date_are_named_with_their_dates() {
 }
 
 #[test]
+fn a_missing_archive_is_named() {
+    let (dir, config) =
+        (tempfile::tempdir().unwrap(), Config::new("leat { backup { url: \".\" }, tiering { url: absent } }"));
+    let report = Report::of(dir.path(), &Sandbox::default(), &["-js", "-sd", "store", "-c", config.path()]);
+    report.expect("ok", "Backup", "is there");
+    report.expect("warn", "Tiering", "absent");
+}
+
+#[test]
 fn the_store_of_another_server_fails() {
     skip_on_peer("the_store_of_another_server_fails");
     let mut cluster = Cluster::start(&[1, 1, 1]);

@@ -1,8 +1,10 @@
 //! `leat check`: whether this host is fit for a server with given options.
 //!
 //! It asks what a start asks ([`host::survey`]), measures the disks of the store ([`disks`]), and judges the store's
-//! [`owner`] and the [`certificates`]. It opens no port, and changes and locks nothing, so a server may run meanwhile.
+//! [`owner`], the [`certificates`] and the [`archives`]. It opens no port, and changes and locks nothing, so a server may run
+//! meanwhile.
 
+mod archives;
 mod certificates;
 mod disks;
 mod owner;
@@ -26,7 +28,7 @@ pub(super) const USAGE: &str = "leat check [options]";
 /// The rest of its help.
 pub(super) const DETAILS: &str = "\
 Takes the flags and the configuration file of the server. Without any it checks for leat -js.
-It judges limits, disks, TLS certificates, and whether a stopped store belongs to another server.
+It judges limits, disks, TLS certificates, archives, and whether a stopped store belongs to another server.
 Run it as the server's user and with its limits. The server may be running: nothing is changed.
 
 Exit codes:
@@ -46,6 +48,7 @@ pub(super) fn run(mut options: Options, mut out: impl Write) -> ExitCode {
     findings.extend(disks::examine(&options));
     findings.extend(owner::examine(&options));
     findings.extend(certificates::examine(&options));
+    findings.extend(archives::examine(&options));
     let any = |is_meant: fn(&Verdict) -> bool| findings.iter().any(|finding| is_meant(&finding.verdict));
     let (code, summary) = if any(|verdict| matches!(verdict, Verdict::Failure(_))) {
         (1, "This host is not fit: the server would not start, or could not store.")
