@@ -152,6 +152,10 @@ impl MqttOptions {
                 self.js_domain.as_ref().is_some_and(|named| Some(named) != domain),
                 "MQTT: js_domain has no effect: sessions are kept by the JetStream of this server",
             ),
+            (
+                options.tls.is_some() && self.tls.is_none(),
+                "MQTT: the listener has no TLS: the top-level tls does not apply to it",
+            ),
         ];
         all.into_iter().filter(|(applies, _)| *applies).map(|(_, line)| line.to_owned()).collect()
     }
