@@ -110,7 +110,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["policies"],
         "array of maps",
         "[ { stream: ORDERS, consumer: \"*\", order_by: subject } ]",
-        "Order per key and dead letters, by the names of streams and consumers; see `leat manual queues`",
+        "Order per key, dead letters and tiering, by the names of streams and consumers; see `leat manual queues`",
         |options, item, reader| Policies::read(item, reader).map(|policies| options.tenants.policies = policies),
     )
     .compared(compare!(tenants.policies, |_| String::new()))
