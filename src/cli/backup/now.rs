@@ -29,7 +29,7 @@ struct Answer {
     error: Option<Refusal>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Server {
     name: String,
     id: String,
@@ -42,15 +42,31 @@ struct Refusal {
 
 pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
     let client = Client::connect(login.endpoint(BACKUP)?, &login.inbox_prefix).await?;
-    let mut failures = Vec::new();
+    let (mut failures, mut written) = (Vec::new(), Vec::new());
     for answer in ask_all(&client, is_full).await? {
-        let name = printable(&answer.server.name);
-        match follow(&client, answer).await {
+        let server = answer.server.clone();
+        written.push((server, follow(&client, answer).await));
+    }
+    // A message that moves between two streams can elude both points of one round. By the next its target has it.
+    for (server, first) in written {
+        let second = async || follow(&client, ask(&client, &server, br#"{"now":true}"#).await?).await;
+        let both = match first {
+            Ok(bytes) => second().await.map(|more| bytes + more),
+            failed => failed,
+        };
+        let name = printable(&server.name);
+        match both {
             Ok(bytes) => _ = writeln!(io::stdout(), "{name}: complete, {} written", HumanBytes(bytes)),
             Err(error) => failures.push(error.about(&name).text),
         }
     }
     if failures.is_empty() { Ok(()) } else { Err(failures.join("; ").into()) }
+}
+
+async fn ask(client: &Client, server: &Server, body: &[u8]) -> Result<Answer> {
+    let subject = format!("$SYS.REQ.SERVER.{}.BACKUP", server.id);
+    let answer = retry(async |limit| client.request(&subject, "", body, limit).await).await?;
+    serde_json::from_slice(&answer.payload).map_err(|error| error.to_string().into())
 }
 
 async fn ask_all(client: &Client, is_full: bool) -> Result<Vec<Answer>> {
@@ -72,11 +88,10 @@ async fn ask_all(client: &Client, is_full: bool) -> Result<Vec<Answer>> {
 
 /// Returns how many bytes it has uploaded meanwhile.
 async fn follow(client: &Client, answer: Answer) -> Result<u64> {
-    let subject = format!("$SYS.REQ.SERVER.{}.BACKUP", answer.server.id);
+    let server = answer.server.clone();
     let (asked, spinner) = (answer.report()?, ProgressBar::new_spinner());
     loop {
-        let answer = retry(async |limit| client.request(&subject, "", b"", limit).await).await?;
-        let report = serde_json::from_slice::<Answer>(&answer.payload).map_err(|error| error.to_string())?.report()?;
+        let report = ask(client, &server, b"").await?.report()?;
         let bytes = report.uploaded_bytes.saturating_sub(asked.uploaded_bytes);
         match report.failure {
             _ if report.now < asked.now => return Err("its backup was switched off meanwhile".into()),
