@@ -112,6 +112,7 @@ struct Answer {
     seq: u64,
     #[serde(default)]
     duplicate: bool,
+    created: Option<Time>,
     error: Option<AnswerError>,
 }
 
@@ -241,14 +242,15 @@ impl Consumers {
         // Without a system account, clients see the reply subjects of letters, and can have acknowledgements sent there.
         let is_of_target =
             mail.source.purpose_in_cluster() == Some(Purpose::Request) || work.context.server.system_account.is_some();
-        let Some(Answer { seq: copy, duplicate, error, .. }) = answer.filter(|it| is_of_target || it.error.is_some())
+        let Some(Answer { seq: copy, duplicate, created, error, .. }) =
+            answer.filter(|it| is_of_target || it.error.is_some())
         else {
             return;
         };
         let awaited = work.mover.unanswered.remove(&seq).map(|bytes| Attempt { bytes, seq });
         match (error, awaited) {
             (None, _) => {
-                let moved = MovedTo { stream: work.target, seq: copy, created: None };
+                let moved = MovedTo { stream: work.target, seq: copy, created };
                 work.ties.note(work.context, key.stream, Witness::Target { is_duplicate: duplicate }, moved);
                 work.stored(seq);
             }

@@ -54,10 +54,10 @@ impl Ties {
         witness: Witness,
         moved: MovedTo<'_>,
     ) {
-        let MovedTo { stream, seq, created } = moved;
+        let MovedTo { stream, mut seq, created } = moved;
         let taker = || [stream.as_bytes(), &created.unwrap_or(0).to_be_bytes()].concat();
         let (kind, key, may_be_late) = match witness {
-            // Any other lower number is that of a later stream with this name.
+            // Any other lower number is that of a stream that was restored.
             Witness::Target { is_duplicate } => (TieKind::DeadLetter, taker(), is_duplicate),
             Witness::Copier(consumer) => (TieKind::Copy, consumer.to_be_bytes().to_vec(), false),
             Witness::Redrive => (TieKind::Redrive, taker(), true),
@@ -65,7 +65,8 @@ impl Ties {
         let start = [kind as u8];
         let name = [&start, &key[..]].concat();
         match self.0.get(&context.store, of, &name).and_then(|tie| Tie::decode(tie).ok()) {
-            Some(known) if may_be_late && known.seq >= seq => return,
+            // The time moves on all the same, since the taker may have been restored and give these numbers again.
+            Some(known) if may_be_late => seq = seq.max(known.seq),
             Some(_) => {}
             None if self.0.under(&context.store, of, &start).count() < TIES_MAX => {}
             None => {

@@ -380,6 +380,9 @@ impl Writer<'_> {
         answer.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
         answer.extend_from_slice(more);
         if publish.is_dead_letter {
+            // For the backup, which has to tell the stream from others of its name.
+            answer.pop();
+            answer.extend_from_slice(format!(",\"created\":{}}}", entry.created).as_bytes());
             // No client can bring about a message with this purpose, whatever reply subject it names.
             let letter = Letter::request(publish.account, publish.reply);
             return self.agenda.answers.push_message(context, of, after, &letter, b"", answer);

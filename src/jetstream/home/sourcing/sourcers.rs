@@ -298,7 +298,8 @@ impl Sourcers {
     pub(in crate::jetstream::home) fn ties(&self, time: Time) -> impl Iterator<Item = Tie> {
         let copiers = self.keys.iter().map(|key| &self.by_key[key].copier).filter(|it| it.origin().external.is_none());
         let kind = TieKind::Origin.into();
-        copiers.map(move |it| Tie {
+        // A mirror begins right before its start, which its origin need not have reached.
+        copiers.filter(|it| it.position().last >= it.origin().opt_start_seq).map(move |it| Tie {
             stream: it.origin().name.clone(),
             seq: it.position().last,
             kind,
