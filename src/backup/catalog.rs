@@ -44,8 +44,17 @@ pub(crate) struct Catalog {
     pub(crate) streams: Vec<Found>,
     /// Why a point cannot be read. It may be of a stream that was chosen.
     pub(crate) unreadable: Vec<Error>,
+    /// The earliest points of streams that were there at the chosen time, and whose points of that time have expired.
+    pub(crate) expired: Vec<Found>,
     /// Streams whose first backup is not complete yet, which may be among the chosen ones too.
     pub(crate) unfinished: usize,
+}
+
+impl Found {
+    /// The time of an earlier point with changes that this one lacks, unless that has expired.
+    pub(crate) fn before_loss(&self) -> Option<Time> {
+        self.point.before_loss.filter(|time| *time >= self.first_time)
+    }
 }
 
 impl Catalog {
@@ -69,6 +78,7 @@ impl Catalog {
         };
         while let Some(part) = parts.try_next().await? {
             all.streams.extend(part.streams.into_iter().filter(is_chosen));
+            all.expired.extend(part.expired.into_iter().filter(is_chosen));
             all.unreadable.extend(part.unreadable);
             all.unfinished += part.unfinished;
         }
@@ -85,7 +95,8 @@ impl Catalog {
             let names = archive.points(&folder).await?;
             let earlier = &names[..names.partition_point(|name| at.is_none_or(|at| name.time <= at))];
             let is_deleted = earlier.last().is_some_and(|name| name.kind == PointKind::Deleted);
-            let Some(&name) = earlier.iter().rfind(|name| name.kind == PointKind::Complete) else {
+            let orphan = names.first().filter(|name| name.kind == PointKind::Complete && name.parent != 0);
+            let Some(&name) = earlier.iter().rfind(|name| name.kind == PointKind::Complete).or(orphan) else {
                 return Ok(Self { unfinished: usize::from(!earlier.is_empty() && !is_deleted), ..Self::default() });
             };
             match read_point(archive, &folder, name).await {
@@ -98,7 +109,11 @@ impl Catalog {
         let times = Vec::from_iter(names.iter().filter(|it| it.kind == PointKind::Complete).map(|it| it.time));
         let found =
             Found { folder, time: name.time, point, live, first_time: times[0], points: times.len(), is_deleted };
-        Ok(Self { streams: vec![found], ..Self::default() })
+        Ok(match at.filter(|at| *at < found.time) {
+            None => Self { streams: vec![found], ..Self::default() },
+            Some(at) if found.point.created <= at => Self { expired: vec![found], ..Self::default() },
+            Some(_) => Self::default(),
+        })
     }
 }
 

@@ -52,6 +52,9 @@ pub(crate) struct Point {
     pub(super) parts: Vec<Object>,
     #[prost(message, repeated, tag = 12)]
     pub(crate) ties: Vec<Tie>,
+    /// The time of the last point with changes that the stream has lost since, as by a new disk or a restored volume.
+    #[prost(int64, optional, tag = 13)]
+    pub(super) before_loss: Option<Time>,
 }
 
 /// One in the folder `data`.

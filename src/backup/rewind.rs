@@ -34,7 +34,9 @@ pub(crate) async fn rewind(
     is_wanted: impl Fn(&Point) -> bool,
 ) -> Result<Option<Rewound>> {
     let mut names = archive.points(&found.folder).await?;
-    names.retain(|name| name.kind == PointKind::Complete && name.time < before);
+    // Before a loss, the same numbers stand for other messages.
+    let is_of_history = |time| found.point.before_loss.is_none_or(|lost| lost < time) && time < before;
+    names.retain(|name| name.kind == PointKind::Complete && is_of_history(name.time));
     let read = async |name| read_point(archive, &found.folder, name).await.map(|(point, live)| (name, point, live));
     let mut earlier = pin!(stream::iter(names.into_iter().rev()).map(read).buffered(REQUESTS_MAX));
     // Of the points that were passed, the latest first: only what each has added, since all of each would be much.

@@ -57,6 +57,8 @@ pub(super) struct Chain {
     newest: Option<PointName>,
     /// What the next point builds on.
     base: Option<Base>,
+    /// See [`Point::before_loss`].
+    before_loss: Option<Time>,
     /// When one of its points expires.
     pub(super) expires_at: Option<Time>,
 }
@@ -99,7 +101,13 @@ impl Chain {
                 Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(identity)),
             }
         }
-        Ok(Self { newest: names.last().copied(), base, expires_at: expiry::next(&names, context.retention_ns) })
+        let before_loss = base.as_ref().and_then(|base| base.point.before_loss);
+        Ok(Self {
+            newest: names.last().copied(),
+            base,
+            before_loss,
+            expires_at: expiry::next(&names, context.retention_ns),
+        })
     }
 
     /// That of the stream as the archive has it.
@@ -150,6 +158,7 @@ impl Chain {
             chunks,
             parts,
             ties,
+            before_loss: self.before_loss,
         };
         // A partial point is replaced by its child.
         let partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);
@@ -186,7 +195,7 @@ impl Chain {
                 describe(&stream.identity),
                 WireTime(Some(name.time)).text()
             );
-            self.base = None;
+            (self.before_loss, self.base) = (Some(name.time), None);
         }
         Ok((capture(0, 0).await?, Vec::new()))
     }
