@@ -1,14 +1,15 @@
-//! An archive that is away or damaged, a store that has gone back, and keys.
+//! An archive that is away or damaged, a store that has gone back, a link that breaks, and keys.
 
 use std::fs;
 
 use serde_json::json;
 
 use super::{Archive, Origin, SYSTEM, back_up, files_below, try_back_up};
+use crate::cluster::network::{Flow, Network};
 use crate::operation::metrics::Metrics;
-use crate::support::TIMEOUT;
 use crate::support::cluster::Snapshot;
 use crate::support::config::Config;
+use crate::support::{TIMEOUT, wait_until};
 
 #[test]
 fn publishers_go_on_while_the_archive_is_away_and_all_is_written_when_it_is_back_empty() {
@@ -76,6 +77,7 @@ fn numbers_that_a_restored_volume_gives_again_are_written_again() {
     snapshot.restore(&store);
     origin.config.rewrite("jetstream { store_dir: store }");
     origin.restart();
+    assert!(archive.run(&format!("restore --server {}", origin.server.url()), 1).contains("only up to number 2 of 4"));
     origin.fill("S", 3, 10);
     origin.config.rewrite(&Origin::text(&archive, ""));
     origin.restart();
@@ -83,6 +85,41 @@ fn numbers_that_a_restored_volume_gives_again_are_written_again() {
     origin.server.await_stderr("has lost changes that its backup has");
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
     assert_eq!(archive.restored(&format!("--at {before}")).contents("S"), lost);
+
+    // Later points still lead to what was lost.
+    origin.restart();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    let said = archive.run(&format!("restore --server {}", origin.server.url()), 0);
+    let time = said.split_once("--at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
+    assert!(archive.run("backup list", 0).contains(&format!("--at {time}")));
+    assert_eq!(archive.restored(&format!("--at {time}")).contents("S"), lost);
+}
+
+#[test]
+fn a_restore_over_a_slow_link_begins_again_when_the_server_has_restarted() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({}));
+    origin.fill("S", 10, 100_000);
+    back_up(&origin.server);
+    let (mut target, network) = (Origin::start_with("jetstream { store_dir: store }"), Network::new());
+    let line = format!("restore --server 127.0.0.1:{}", network.proxy(0, target.server.addr().port()));
+    let mut watcher = target.server.client();
+    watcher.subscribe("$JS.EVENT.ADVISORY.STREAM.RESTORE_CREATE.S", "1");
+    network.set([Flow::Late, Flow::Free]);
+    let said = std::thread::scope(|scope| {
+        let restore = scope.spawn(|| archive.run(&line, 0));
+        watcher.next_msg();
+        network.set([Flow::Lost, Flow::Free]);
+        wait_until("a chunk is under way", TIMEOUT, || network.lost_bytes() > 1000);
+        network.set([Flow::Down; 2]);
+        target.restart();
+        network.set([Flow::Distant, Flow::Free]);
+        restore.join().unwrap()
+    });
+    assert!(said.contains("it is sent again"), "{said}");
+    assert_eq!(target.contents("S"), origin.contents("S"));
 }
 
 #[test]

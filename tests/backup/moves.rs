@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::streams::{fetch, terminate_next};
-use super::{Archive, Origin, back_up};
+use super::{Archive, Origin, SYSTEM, back_up};
+use crate::support::cluster::Snapshot;
 use crate::support::{TIMEOUT, run, wait_until};
 
 impl Archive {
@@ -134,6 +135,21 @@ fn a_queue_without_room_for_them_is_left_to_the_operator() {
 }
 
 #[test]
+fn a_queue_with_just_enough_bytes_for_them_goes_back() {
+    let archive = Archive::directory();
+    let (mut origin, earlier) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
+    let mut info = origin.api.expect("STREAM.INFO.JOBS", &Value::Null);
+    info["config"]["max_bytes"] = (info["state"]["bytes"].as_u64().unwrap() / 2 * 3).into();
+    origin.api.expect("STREAM.UPDATE.JOBS", &info["config"]);
+    origin.add_worker();
+    origin.fail_next(1);
+    origin.api.store("JOBS", 1);
+    back_up(&origin.server);
+    archive.drop_later_points("FAILED", &earlier);
+    assert_eq!(archive.restored("").api.messages("JOBS"), 3);
+}
+
+#[test]
 fn a_dead_letter_that_was_sent_back_returns_if_its_queue_lacks_it() {
     let archive = Archive::directory();
     let (mut origin, _) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
@@ -227,6 +243,33 @@ fn a_dead_letter_that_has_failed_again_between_two_points_returns() {
 }
 
 #[test]
+fn two_streams_whose_points_never_fit_do_not_push_each_other_to_the_first() {
+    let archive = Archive::directory();
+    let (mut origin, _) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
+    origin.add_worker();
+    let (mut dropped, mut after_first) = (Vec::new(), jiff::Timestamp::now());
+    // Each point that stays is written right after its stream has given a job away.
+    let mut back_up_without = |origin: &Origin, taker| {
+        let earlier = archive.objects("points");
+        back_up(&origin.server);
+        dropped.push((taker, Vec::from_iter(archive.objects("points").into_iter().filter(|it| !earlier.contains(it)))));
+    };
+    for round in 0..5 {
+        origin.fail_next(1);
+        back_up_without(&origin, "FAILED");
+        if round == 0 {
+            after_first = jiff::Timestamp::now();
+        }
+        assert_eq!(run(&["redrive", "send", "FAILED", "--all", "--server", &origin.server.url()]).code, Some(0));
+        back_up_without(&origin, "JOBS");
+    }
+    dropped.iter().for_each(|(taker, points)| archive.drop_points(taker, |path| points.contains(path)));
+    let (_, said) = archive.restore_into_server(0);
+    let times = said.split("it goes on from ").skip(1).filter_map(|rest| rest.split(',').next()?.parse().ok());
+    assert_eq!(Vec::from_iter(times.map(|time: jiff::Timestamp| time > after_first)), [true; 2], "{said}");
+}
+
+#[test]
 fn only_the_highest_number_counts_and_only_from_one_who_knows_the_stream() {
     let archive = Archive::directory();
     let mut origin = Origin::start(&archive, "");
@@ -296,4 +339,62 @@ fn a_queue_stays_as_it_is_if_going_back_gains_nothing() {
     archive.drop_points("JOBS", |path| earlier.contains(path));
     let (mut target, said) = archive.restore_into_server(0);
     assert_eq!(target.api.messages("JOBS"), 0, "{said}");
+}
+
+#[test]
+fn a_queue_does_not_go_back_into_the_history_that_a_restored_volume_has_left() {
+    let archive = Archive::directory();
+    let (mut origin, _) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
+    origin.add_worker();
+    origin.server.kill();
+    let store = origin.server.dir().join("store");
+    let snapshot = Snapshot::of(&store);
+    origin.restart();
+    origin.api.store("JOBS.abandoned", 2);
+    back_up(&origin.server);
+    let earlier = archive.objects("points");
+
+    origin.server.kill();
+    snapshot.restore(&store);
+    origin.config.rewrite(&format!("jetstream {{ store_dir: store }}\n{SYSTEM}"));
+    origin.restart();
+    origin.api.store("JOBS.new", 3);
+    origin.fail_next(1);
+    origin.config.rewrite(&Origin::text(&archive, ""));
+    origin.restart();
+    back_up(&origin.server);
+    archive.drop_later_points("FAILED", &earlier);
+    let (mut target, said) = archive.restore_into_server(0);
+    let info = target.api.expect("STREAM.INFO.JOBS", &json!({"subjects_filter": "JOBS.*"}));
+    assert_eq!(info["state"]["subjects"], json!({"JOBS.new": 3}), "{said}");
+    assert!(said.contains("before its earliest point"), "{said}");
+}
+
+#[test]
+fn a_new_target_without_a_point_is_not_taken_for_its_predecessor() {
+    let archive = Archive::directory();
+    let (mut origin, _) = Origin::with_jobs(&archive, &json!({"retention": "workqueue"}));
+    origin.add_worker();
+    origin.fail_next(1);
+    back_up(&origin.server);
+    let earlier = archive.objects("points");
+    origin.api.expect("STREAM.DELETE.FAILED", &Value::Null);
+    origin.create("FAILED", &json!({"metadata": {"leat.dead_letters": "true"}}));
+    origin.fail_next(1);
+    back_up(&origin.server);
+    origin.server.kill();
+    archive.drop_later_points("FAILED", &earlier);
+    let (_, said) = archive.restore_into_server(0);
+    assert!(said.contains("FAILED, which is not restored with it"), "{said}");
+}
+
+#[test]
+fn a_mirror_that_has_copied_nothing_leaves_the_numbers_of_its_origin_alone() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("O", &json!({}));
+    origin.api.store("O", 1);
+    origin.api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O", "opt_start_seq": 1000}}));
+    back_up(&origin.server);
+    assert_eq!(archive.restored("").api.stream_state("O")["last_seq"], 1);
 }

@@ -114,7 +114,8 @@ fn a_deleted_stream_is_restored_by_its_name_and_goes_after_the_retention() {
         origin.fill("RING", 1, 10);
         back_up(&origin.server);
     }
-    let expected = origin.contents("GONE");
+    let (expected, before) = (origin.contents("GONE"), jiff::Timestamp::now());
+    origin.fill("RING", 1, 10);
     origin.api.expect("STREAM.DELETE.GONE", &Value::Null);
     back_up(&origin.server);
     wait_until("it is marked", TIMEOUT, || archive.list().iter().any(|stream| stream["deleted"] == true));
@@ -125,6 +126,8 @@ fn a_deleted_stream_is_restored_by_its_name_and_goes_after_the_retention() {
     origin.config.reload(&origin.server, &Origin::text(&archive, "interval: 100ms, retention: 100ms"));
     wait_until("one point is left", TIMEOUT, || archive.objects("points").len() + archive.objects("data").len() == 2);
     assert_eq!(archive.restored("").contents("RING"), origin.contents("RING"));
+    let said = archive.run(&format!("restore --server {} --at {before}", target.server.url()), 1);
+    assert!(said.contains("RING: its points before") && said.contains("have expired"), "{said}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ mod logins;
 mod long_lines;
 mod migrate;
 mod moving;
-mod network;
+pub(crate) mod network;
 pub(crate) mod nodes;
 mod ocsp;
 mod pins;

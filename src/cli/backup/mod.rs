@@ -29,6 +29,7 @@ use crate::backup::catalog::{Catalog, Found};
 use crate::backup::contents::Contents;
 use crate::backup::names::Protocol;
 use crate::io::disk::encryption::Keys;
+use crate::jetstream::api::time::WireTime;
 
 /// The bar on a terminal, and a line for each stream.
 struct Progress {
@@ -81,6 +82,10 @@ impl Progress {
         let bar = ProgressBar::new(streams.into_iter().map(Contents::bytes).sum());
         let progress = Self { bar: bar.with_style(style.expect("it is well-formed")), failures: 0.into() };
         catalog.unreadable.iter().for_each(|error| progress.fail(&Error::from(error.clone()).text));
+        for found in &catalog.expired {
+            let first = WireTime(Some(found.time)).text();
+            progress.fail(&format!("{}: its points before {first} have expired", title(found)));
+        }
         if catalog.unfinished > 0 {
             progress
                 .fail(&format!("the first backup of {} is not complete", count(catalog.unfinished as u64, "stream")));
@@ -98,6 +103,10 @@ impl Progress {
 
     fn fail(&self, line: &str) {
         self.failures.set(self.failures.get() + 1);
+        self.warn(line);
+    }
+
+    fn warn(&self, line: &str) {
         self.bar.suspend(|| _ = writeln!(io::stderr(), "leat: {}", printable(line)));
     }
 

@@ -105,7 +105,7 @@ fn choose<'a>(catalog: &'a Catalog, choice: &Choice) -> Result<Vec<&'a Found>> {
     wanted.sort_by_key(|it| (!it.is_deleted, it.time));
     let by_name =
         BTreeMap::from_iter(wanted.into_iter().map(|it| ((&it.folder.source, &it.point.account, &it.point.name), it)));
-    if by_name.is_empty() && catalog.unreadable.is_empty() && catalog.unfinished == 0 {
+    if by_name.is_empty() && catalog.unreadable.is_empty() && catalog.expired.is_empty() && catalog.unfinished == 0 {
         let of_account = choice.account.as_ref().map(|name| format!(" of account {name}")).unwrap_or_default();
         return Err(format!("the archive has no such stream{of_account} (see leat backup list)").into());
     }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use super::ties::Ties;
+use super::ties::{Ties, config_of};
 use crate::backup::archive::Archive;
 use crate::backup::catalog::Found;
 use crate::backup::contents::{Contents, Entry};
@@ -13,8 +13,14 @@ use crate::backup::point::Point;
 use crate::backup::rewind::{Rewound, rewind};
 use crate::cli::remote::error::{Error, Result};
 use crate::jetstream::api::archive::CONSUMERS;
+use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::time::WireTime;
 use crate::storage::shared::{Tie, TieKind};
+use crate::storage::stream::Parts;
+
+/// How often each stream may go back. One that does may in turn lack what others have given it, so those of a circle with steady
+/// traffic would push each other to their first points. Only a message that eludes all points of these rounds needs a further one.
+const ROUNDS: usize = 2;
 
 /// How far the streams of one account go back.
 pub(super) struct Setbacks<'a>(HashMap<&'a str, Search<'a>>);
@@ -46,14 +52,11 @@ pub(super) struct Setback<'a> {
 }
 
 impl<'a> Setbacks<'a> {
-    /// A stream that goes back may in turn lack what others have given it. This ends, since none goes forward again.
     pub(super) async fn find(archive: &Archive, all: &[&'a Found], ties: &mut Ties<'a>) -> Self {
-        let (mut searches, mut has_changed) = (HashMap::<_, Search<'_>>::new(), true);
-        while std::mem::take(&mut has_changed) {
-            for &found in all {
-                if ties.unmet(&found.point).next().is_some() {
-                    has_changed |= searches.entry(&*found.point.name).or_default().go_back(archive, found, ties).await;
-                }
+        let (mut searches, order) = (HashMap::<_, Search<'_>>::new(), ties.takers_first(all));
+        for &found in std::iter::repeat_n(&order, ROUNDS).flatten() {
+            if ties.unmet(&found.point).next().is_some() {
+                searches.entry(&*found.point.name).or_default().go_back(archive, found, ties).await;
             }
         }
         Self(searches)
@@ -65,12 +68,7 @@ impl<'a> Setbacks<'a> {
     }
 
     /// That of a stream, if it has one, and what to say of it. The text is empty or begins with a semicolon.
-    pub(super) async fn of(
-        &self,
-        archive: &Rc<Archive>,
-        found: &Found,
-        config: &Value,
-    ) -> Result<(Option<Setback<'_>>, String)> {
+    pub(super) async fn of(&self, archive: &Rc<Archive>, found: &Found) -> Result<(Option<Setback<'_>>, String)> {
         let Some(search) = self.0.get(&*found.point.name) else { return Ok((None, String::new())) };
         let takers = list(&search.takers);
         let alone = |error: Error| format!("{error}; --stream restores it without what {takers} lacks");
@@ -82,23 +80,24 @@ impl<'a> Setbacks<'a> {
         let Some(Rewound { items, last_seq, all }) = &search.rewound else { return Ok((None, remark)) };
         let time = WireTime(Some(items.time)).text();
         let consumers = consumers_of(archive, items).await.map_err(alone)?;
-        let has_room = !search.has_lost_messages || is_within_limits(archive, all, config).await.map_err(alone)?;
+        let has_room = !search.has_lost_messages || is_within_limits(archive, all).await.map_err(alone)?;
         let remark =
             format!("; it goes on from {time}, since {takers} lacks messages that it has given away later{remark}");
+        let positions =
+            serde_json::from_slice(&items.point.positions).ok().filter(|_| config_of(found).mirror.is_none());
         let found = search.has_lost_messages.then_some(all);
-        let positions = serde_json::from_slice(&items.point.positions).ok().filter(|_| config["mirror"].is_null());
         let setback = Setback { found, consumers, positions, last_seq: *last_seq, time, takers };
-        if has_room { Ok((Some(setback), remark)) } else { Err(setback.explain("its limits may have no room".into())) }
+        if has_room { Ok((Some(setback), remark)) } else { Err(setback.explain("its limits have no room".into())) }
     }
 }
 
 impl<'a> Search<'a> {
-    /// Goes to the last point whose ties are met. Returns whether that may concern other streams.
-    async fn go_back(&mut self, archive: &Archive, found: &'a Found, ties: &mut Ties<'a>) -> bool {
-        let config: Value = serde_json::from_slice(&found.point.config).unwrap_or_default();
+    /// Goes to the last point whose ties are met.
+    async fn go_back(&mut self, archive: &Archive, found: &'a Found, ties: &mut Ties<'a>) {
+        let keeps_all = config_of(found).retention == RetentionPolicy::Limits;
         for tie in ties.unmet(&found.point) {
             self.takers.insert(&tie.stream);
-            self.has_lost_messages |= config["retention"] != "limits" || tie.kind() == TieKind::Redrive;
+            self.has_lost_messages |= !keeps_all || tie.kind() == TieKind::Redrive;
         }
         while self.failure.is_none() {
             let is_hopeless = |tie: &Tie| {
@@ -117,8 +116,9 @@ impl<'a> Search<'a> {
                 Err(error) => self.failure = Some(error.into()),
             }
         }
-        let rewound = self.rewound.as_ref().filter(|_| self.has_lost_messages);
-        rewound.is_some_and(|it| ties.set_back(found, it.items.time, it.last_seq))
+        if let Some(rewound) = self.rewound.as_ref().filter(|_| self.has_lost_messages) {
+            ties.set_back(found, rewound.items.time, rewound.last_seq);
+        }
     }
 }
 
@@ -171,20 +171,24 @@ async fn consumers_of(archive: &Rc<Archive>, found: &Found) -> Result<HashMap<Ve
 }
 
 /// Beyond them, messages that were done with would push out others that are not.
-async fn is_within_limits(archive: &Rc<Archive>, found: &Found, config: &Value) -> Result<bool> {
-    let allows = |key: &str, amount| config[key].as_u64().is_none_or(|max| max == 0 || amount <= max);
-    let mut counts = HashMap::<Vec<u8>, u64>::new();
-    if !allows("max_msgs_per_subject", found.live.messages()) {
+async fn is_within_limits(archive: &Rc<Archive>, found: &Found) -> Result<bool> {
+    let (limits, messages) = (config_of(found).engine(None), found.live.messages());
+    let allows = |max: Option<u64>, amount| max.is_none_or(|max| amount <= max);
+    let (mut bytes, mut counts) = (0, HashMap::<Vec<u8>, u64>::new());
+    let counts_subjects = !allows(limits.max_per_subject, messages);
+    if counts_subjects || !allows(limits.max_bytes, found.point.bytes) {
         let mut contents = Contents::new(archive, found);
         let mut count = |entry: Entry<'_>| {
-            if let Entry::Message(message) = entry {
+            let Entry::Message(message) = entry else { return };
+            bytes += u64::from(limits.accounting.size(&Parts::of(&message)));
+            if counts_subjects {
                 *counts.entry(message.subject.to_vec()).or_default() += 1;
             }
         };
         while contents.next(&mut count).await?.is_some() {}
     }
-    let is_each_within = counts.into_values().all(|count| allows("max_msgs_per_subject", count));
-    Ok(is_each_within && allows("max_msgs", found.live.messages()) && allows("max_bytes", found.point.bytes))
+    let is_each_within = counts.into_values().all(|count| allows(limits.max_per_subject, count));
+    Ok(is_each_within && allows(limits.max_messages, messages) && allows(limits.max_bytes, bytes))
 }
 
 /// Names of streams, for people.

@@ -33,6 +33,14 @@ pub(super) fn summary(found: &Found) -> String {
     )
 }
 
+/// Empty, or it begins with a semicolon.
+pub(super) fn loss(found: &Found) -> String {
+    found
+        .before_loss()
+        .map(|time| format!("; it has lost changes, which --at {} still has", text(time)))
+        .unwrap_or_default()
+}
+
 pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
     for found @ Found { folder, point, live, .. } in &catalog.streams {
         let line = if as_json {
@@ -40,12 +48,14 @@ pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
                 "source": folder.source.to_string(), "account": point.account, "stream": point.name,
                 "messages": live.messages(), "bytes": point.bytes, "last_seq": live.last(), "time": text(found.time),
                 "points": found.points, "first_time": text(found.first_time), "deleted": found.is_deleted,
+                "before_loss": found.before_loss().map(text),
             });
             entry.to_string()
         } else {
             let (points, since) = (count(found.points as u64, "point"), text(found.first_time));
             let deleted = if found.is_deleted { " (deleted)" } else { "" };
-            format!("{}  {}{deleted}: {}; {points} since {since}", folder.source, title(found), summary(found))
+            let (title, summary, loss) = (title(found), summary(found), loss(found));
+            format!("{}  {title}{deleted}: {summary}; {points} since {since}{loss}", folder.source)
         };
         match writeln!(io::stdout(), "{line}") {
             // The reader may be `head`, and gone.

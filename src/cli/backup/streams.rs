@@ -7,13 +7,14 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::Progress;
 use super::setback::{Setback, Setbacks, list};
-use super::show::{STREAMS_MAX, summary};
+use super::show::{STREAMS_MAX, loss, summary};
 use super::ties::Ties;
+use super::{Progress, title};
 use crate::backup::archive::Archive;
 use crate::backup::catalog::Found;
 use crate::backup::contents::{Contents, Entry};
+use crate::cli::remote::api::StreamInfo;
 use crate::cli::remote::client::Client;
 use crate::cli::remote::error::{Result, retry};
 use crate::cli::remote::restore::Restore;
@@ -27,6 +28,8 @@ use crate::wire::s2;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
 /// The server gives a restore up after five seconds without a chunk.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// How often a stream is sent if a link or a server fails under it.
+const ATTEMPTS_MAX: u32 = 3;
 
 /// What is changed for the servers that there are now.
 #[derive(Clone, Copy)]
@@ -38,11 +41,14 @@ pub(super) struct Shape {
     pub(super) is_offline: bool,
 }
 
-/// What the consumers of one stream have to be fitted to.
+/// What is sent of one stream.
 #[derive(Clone, Copy)]
-struct Consumers<'a> {
-    replicas: u64,
+struct Shipment<'a> {
+    found: &'a Found,
+    last_seq: u64,
     setback: Option<&'a Setback<'a>>,
+    replicas: u64,
+    has_consumers: bool,
 }
 
 pub(super) async fn restore_all(
@@ -84,14 +90,16 @@ async fn restore(
     let replicas = shape.replicas.map_or(former, u64::from);
     config["num_replicas"] = replicas.into();
     config.as_object_mut().filter(|_| shape.drops_placement).map(|members| members.remove("placement"));
-    let setback = setbacks.of(archive, found, &config).await;
-    let begun = retry(async |limit| match (client.find_stream(&point.name).await?, &setback) {
-        (Some(info), _) if info.created.0 == Some(point.created) => Ok(None),
-        (Some(_), _) => Err("another stream has that name".into()),
-        (None, Ok(_)) => Restore::begin(client, &point.name, &config, limit).await.map(Some),
-        (None, Err(error)) => Err(error.clone()),
-    });
-    let Some(mut restore) = begun.await? else {
+    let setback = setbacks.of(archive, found).await;
+    let begin = async || {
+        let attempt = async |limit| match (client.find_stream(&point.name).await?, &setback) {
+            (Some(info), _) => check_existing(&info, found).map(|()| None),
+            (None, Ok(_)) => Restore::begin(client, &point.name, &config, limit).await.map(Some),
+            (None, Err(error)) => Err(error.clone()),
+        };
+        retry(attempt).await
+    };
+    let Some(mut restore) = begin().await? else {
         progress.bar.inc(Contents::bytes(found));
         let doubt = |takers| {
             format!(
@@ -99,86 +107,113 @@ async fn restore(
             )
         };
         return Ok(format!(
-            "it is there already, and is left as it is{}",
+            "it is there already, and is left as it is{}{}",
+            loss(found),
             setbacks.takers(found).map(doubt).unwrap_or_default()
         ));
     };
-    let (setback, mut remark) = setback?;
-    let setback = setback.as_ref();
+    let (setback, remark) = setback.as_ref().map_err(Clone::clone)?;
+    let (setback, mut remark) = (setback.as_ref(), remark.clone());
     let sent = setback.and_then(|it| it.found).unwrap_or(found);
     progress.bar.inc_length(Contents::bytes(sent).saturating_sub(Contents::bytes(found)));
-    let consumers = (!shape.drops_consumers).then_some(Consumers { replicas, setback });
-    let explain = |error| match setback {
-        Some(setback) => setback.explain(error),
-        None => error,
-    };
-    if let Err(error) = send(&mut restore, archive, sent, ties.last_seq(found), setback, consumers, progress).await {
-        restore.cancel().await;
-        return Err(explain(error));
+    let (last_seq, has_consumers) = (ties.last_seq(found), !shape.drops_consumers);
+    let shipment = Shipment { found: sent, last_seq, setback, replicas, has_consumers };
+    for attempt in 1.. {
+        match shipment.deliver(restore, archive, progress).await {
+            Ok(()) => break,
+            Err(error) if error.is_transient() && attempt < ATTEMPTS_MAX => {
+                progress.warn(&format!("{}: it is sent again: {error}", title(found)));
+            }
+            Err(error) => return Err(setback.iter().fold(error, |error, setback| setback.explain(error))),
+        }
+        // If it is there, only the last answer was lost.
+        let Some(next) = begin().await? else { break };
+        restore = next;
     }
-    restore.end(CHUNK_TIMEOUT).await.map_err(explain)?;
     if let Some(takers) = Some(ties.absent(found)).filter(|takers| !takers.is_empty()) {
         remark += &format!("; it has given messages to {}, which is not restored with it", list(&takers));
     }
     let change =
         if replicas == former { String::new() } else { format!("; its replicas were {former}, and are {replicas}") };
-    Ok(format!("restored: {}{change}{remark}", summary(sent)))
+    Ok(format!("restored: {}{change}{}{remark}", summary(sent), loss(found)))
 }
 
-async fn send(
-    restore: &mut Restore<'_>,
-    archive: &Rc<Archive>,
-    found: &Found,
-    last_seq: u64,
-    setback: Option<&Setback<'_>>,
-    consumers: Option<Consumers<'_>>,
-    progress: &Progress,
-) -> Result<()> {
-    let (mut writer, mut contents, point) =
-        (ArchiveWriter::uncompressed(), Contents::new(archive, found), &found.point);
-    let mut positions: Value = serde_json::from_slice(&point.positions).map_err(|error| error.to_string())?;
-    setback.inspect(|setback| setback.apply_to_sources(&mut positions));
-    let (last_ts, created) = (WireTime(point.last_time), WireTime(Some(point.created)));
-    let state =
-        json!({"last_seq": last_seq, "last_ts": last_ts, "created": created, "positions": positions}).to_string();
-    writer.add(&ArchiveEntry { name: STATE, payload: state.as_bytes(), ..ArchiveEntry::default() });
-    loop {
-        let next = contents.next(|entry| add(&mut writer, entry, consumers));
-        match timeout(KEEP_ALIVE, next).await.unwrap_or(Ok(Some(0)))? {
-            Some(bytes) => progress.bar.inc(bytes),
-            None => break,
-        }
-        // That frame says nothing.
-        let ready = if writer.ready() > 0 { writer.take(writer.ready()) } else { s2::IDENTIFIER.to_vec() };
-        restore.send(&ready, CHUNK_TIMEOUT).await?;
+/// Whether a stream with the name of a point can be what that has become.
+fn check_existing(info: &StreamInfo, found: &Found) -> Result<()> {
+    let (has, had) = (info.state.last_seq, found.live.last());
+    if info.created.0 != Some(found.point.created) {
+        return Err("another stream has that name".into());
     }
-    writer.finish();
-    restore.send(&writer.take(writer.ready()), CHUNK_TIMEOUT).await?;
-    restore.flush(CHUNK_TIMEOUT).await
+    if has < had {
+        return Err(format!("it is there, but only up to number {has} of {had}: delete it first").into());
+    }
+    Ok(())
 }
 
-fn add(writer: &mut ArchiveWriter, entry: Entry<'_>, consumers: Option<Consumers<'_>>) {
-    match entry {
-        Entry::Item(item) if item.name.starts_with(CONSUMERS) && consumers.is_none() => {}
-        Entry::Item(Item { name, key, value }) => {
-            let changed = name.starts_with(CONSUMERS).then(|| consumers?.adapt(name, value)).flatten();
-            writer.add(&ArchiveEntry {
-                name,
-                headers: key,
-                payload: changed.as_deref().unwrap_or(value),
-                ..ArchiveEntry::default()
-            });
+impl Shipment<'_> {
+    async fn deliver(self, mut restore: Restore<'_>, archive: &Rc<Archive>, progress: &Progress) -> Result<()> {
+        let mut sent_bytes = 0;
+        let count = |bytes| {
+            sent_bytes += bytes;
+            progress.bar.inc(bytes);
+        };
+        let outcome = match self.send(&mut restore, archive, count).await {
+            Ok(()) => restore.end(CHUNK_TIMEOUT).await,
+            Err(error) => {
+                restore.cancel().await;
+                Err(error)
+            }
+        };
+        outcome.inspect_err(|_| progress.bar.dec(sent_bytes))
+    }
+
+    async fn send(self, restore: &mut Restore<'_>, archive: &Rc<Archive>, mut count: impl FnMut(u64)) -> Result<()> {
+        let (mut writer, mut contents) = (ArchiveWriter::uncompressed(), Contents::new(archive, self.found));
+        writer.add(&ArchiveEntry { name: STATE, payload: self.state()?.as_bytes(), ..ArchiveEntry::default() });
+        loop {
+            let next = contents.next(|entry| self.add(&mut writer, entry));
+            match timeout(KEEP_ALIVE, next).await.unwrap_or(Ok(Some(0)))? {
+                Some(bytes) => count(bytes),
+                None => break,
+            }
+            // That frame says nothing.
+            let ready = if writer.ready() > 0 { writer.take(writer.ready()) } else { s2::IDENTIFIER.to_vec() };
+            restore.send(&ready, CHUNK_TIMEOUT).await?;
         }
-        Entry::Message(Message { seq, time, subject, reply, headers, payload, .. }) => {
-            add_reply(writer, reply);
-            writer.add(&ArchiveEntry { name: subject, time, seq, headers, payload });
+        writer.finish();
+        restore.send(&writer.take(writer.ready()), CHUNK_TIMEOUT).await?;
+        restore.flush(CHUNK_TIMEOUT).await
+    }
+
+    fn state(self) -> Result<String> {
+        let point = &self.found.point;
+        let mut positions: Value = serde_json::from_slice(&point.positions).map_err(|error| error.to_string())?;
+        self.setback.inspect(|setback| setback.apply_to_sources(&mut positions));
+        let (last_seq, last_ts, created) = (self.last_seq, WireTime(point.last_time), WireTime(Some(point.created)));
+        Ok(json!({"last_seq": last_seq, "last_ts": last_ts, "created": created, "positions": positions}).to_string())
+    }
+
+    fn add(self, writer: &mut ArchiveWriter, entry: Entry<'_>) {
+        match entry {
+            Entry::Item(item) if item.name.starts_with(CONSUMERS) && !self.has_consumers => {}
+            Entry::Item(Item { name, key, value }) => {
+                let changed = name.starts_with(CONSUMERS).then(|| self.adapt_consumer(name, value)).flatten();
+                writer.add(&ArchiveEntry {
+                    name,
+                    headers: key,
+                    payload: changed.as_deref().unwrap_or(value),
+                    ..ArchiveEntry::default()
+                });
+            }
+            Entry::Message(Message { seq, time, subject, reply, headers, payload, .. }) => {
+                add_reply(writer, reply);
+                writer.add(&ArchiveEntry { name: subject, time, seq, headers, payload });
+            }
         }
     }
-}
 
-impl Consumers<'_> {
-    /// The changed entry of one; `None` if it stays as it is.
-    fn adapt(self, name: &[u8], entry: &[u8]) -> Option<Vec<u8>> {
+    /// Its changed entry; `None` if it stays as it is.
+    fn adapt_consumer(self, name: &[u8], entry: &[u8]) -> Option<Vec<u8>> {
         let mut consumer: Value = serde_json::from_slice(entry).ok()?;
         // One that has named another number than its stream gets would be refused.
         let own = consumer.pointer("/config/num_replicas").and_then(Value::as_u64);

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use serde_json::Value;
-
 use crate::backup::catalog::Found;
 use crate::backup::point::Point;
 use crate::base::clock::Time;
+use crate::jetstream::api::config::stream::StreamConfig;
 use crate::storage::shared::{Tie, TieKind};
 
 /// A stream whose point is so much later than a tie, by whichever clock, is not behind: it has lost that end itself.
@@ -49,10 +48,23 @@ impl<'a> Ties<'a> {
     /// The stream that gives the numbers of this one: a mirror has those of its origin.
     fn numbering(&self, found: &'a Found) -> Option<&'a Found> {
         let origin = |copy: &&Found| self.other(copy.point.ties.iter().find(|tie| tie.kind() == TieKind::Origin)?);
-        let is_mirror = |found: &Found| {
-            serde_json::from_slice::<Value>(&found.point.config).is_ok_and(|it| it["mirror"].is_object())
-        };
-        std::iter::successors(Some(found), origin).take(self.by_name.len()).find(|found| !is_mirror(found))
+        let chain = std::iter::successors(Some(found), origin);
+        chain.take(self.by_name.len()).find(|found| config_of(found).mirror.is_none())
+    }
+
+    /// The streams, each behind those to which it has given messages unless they form a circle.
+    pub(super) fn takers_first(&self, all: &[&'a Found]) -> Vec<&'a Found> {
+        let (mut order, mut seen) = (Vec::new(), HashSet::new());
+        let mut stack = Vec::from_iter(all.iter().rev().map(|found| (*found, false)));
+        while let Some((found, has_takers_before)) = stack.pop() {
+            if has_takers_before {
+                order.push(found);
+            } else if seen.insert(&found.point.name) {
+                stack.push((found, true));
+                stack.extend(given(&found.point).filter_map(|tie| Some((self.other(tie)?, false))));
+            }
+        }
+        order
     }
 
     pub(super) fn has_dead_letters(&self, found: &Found) -> bool {
@@ -65,9 +77,8 @@ impl<'a> Ties<'a> {
     }
 
     /// Messages that have come and gone between two points are in none, so a stream counts as lacking all behind `last_seq`.
-    /// Returns whether that is new.
-    pub(super) fn set_back(&mut self, found: &'a Found, time: Time, last_seq: u64) -> bool {
-        self.set_back.insert(&found.point.name, (time, last_seq)) != Some((time, last_seq))
+    pub(super) fn set_back(&mut self, found: &'a Found, time: Time, last_seq: u64) {
+        self.set_back.insert(&found.point.name, (time, last_seq));
     }
 
     /// The ties of a point with streams that lack what it has given them.
@@ -81,11 +92,20 @@ impl<'a> Ties<'a> {
 
     /// The streams that have lately taken messages of this one, and are not restored with it.
     pub(super) fn absent<'b>(&self, found: &'b Found) -> BTreeSet<&'b str> {
-        let is_absent = |tie: &&Tie| tie.time > found.first_time && !self.by_name.contains_key(&*tie.stream);
+        let is_absent = |tie: &&Tie| {
+            // A namesake that is younger than the tie has replaced the taker.
+            let is_replaced = self.by_name.get(&*tie.stream).is_some_and(|it| it.point.created > tie.time);
+            tie.time > found.first_time && self.other(tie).is_none() && !is_replaced
+        };
         given(&found.point).filter(is_absent).map(|tie| &*tie.stream).collect()
     }
 }
 
 fn given(point: &Point) -> impl Iterator<Item = &Tie> {
     point.ties.iter().filter(|tie| tie.kind() != TieKind::Origin)
+}
+
+/// The default if it cannot be read; the server then refuses the stream.
+pub(super) fn config_of(found: &Found) -> StreamConfig {
+    serde_json::from_slice(&found.point.config).unwrap_or_default()
 }

@@ -38,6 +38,11 @@ impl Error {
         Self { cause: Cause::Unavailable, text: text.into() }
     }
 
+    /// Whether another attempt may succeed.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self.cause, Cause::NoResponders | Cause::Unavailable)
+    }
+
     /// The same with what it is about in front.
     pub(crate) fn about(self, what: &str) -> Self {
         Self { text: format!("{what}: {}", self.text), ..self }
@@ -83,7 +88,7 @@ pub(crate) async fn retry<T>(mut attempt: impl AsyncFnMut(Duration) -> Result<T>
     loop {
         let attempted = Instant::now();
         match attempt(timeout).await {
-            Err(Error { cause: Cause::NoResponders | Cause::Unavailable, .. }) if begun.elapsed() < RETRY_TIMEOUT => {}
+            Err(error) if error.is_transient() && begun.elapsed() < RETRY_TIMEOUT => {}
             outcome => return outcome,
         }
         if attempted.elapsed() >= timeout {

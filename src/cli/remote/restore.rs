@@ -89,7 +89,9 @@ impl<'a> Restore<'a> {
 
     pub(crate) async fn end(mut self, limit: Duration) -> Result<()> {
         self.flush(limit).await?;
-        self.check(&self.target.request(&self.subject, "", b"", limit).await?.payload)
+        self.check(
+            &self.target.request(&self.subject, "", b"", limit).await.map_err(|error| self.explain(error))?.payload,
+        )
     }
 
     /// Frees the name at once. If this does not arrive, Leat does so by itself.
@@ -101,7 +103,7 @@ impl<'a> Restore<'a> {
     async fn await_answers(&mut self, left_bytes_max: usize, limit: Duration) -> Result<()> {
         while self.unanswered_bytes > left_bytes_max {
             let Chunk { asked, bytes, sent_at } = self.unanswered.pop_front().expect("its bytes are counted");
-            let answer = asked.answer(Instant::now() + limit).await?.payload;
+            let answer = asked.answer(Instant::now() + limit).await.map_err(|error| self.explain(error))?.payload;
             self.unanswered_bytes -= bytes;
             let is_quick = sent_at.elapsed() < QUICK_ANSWER;
             self.window_bytes =
@@ -111,6 +113,14 @@ impl<'a> Restore<'a> {
             }
         }
         Ok(())
+    }
+
+    fn explain(&self, error: Error) -> Error {
+        if error.cause != Cause::NoResponders {
+            return error;
+        }
+        let why = "it has restarted, or has got no data for five seconds";
+        Error { text: format!("{} has given the restore up: {why}", self.target.side()), ..error }
     }
 
     fn check(&self, answer: &[u8]) -> Result<()> {
