@@ -10,7 +10,7 @@ use crate::cli::store_tool;
 use crate::cli::{self, CliError, Command};
 use crate::config::{LogFormat, Options};
 use crate::host;
-use crate::host::logging::{self, LogConfig, Logging};
+use crate::host::logging::{self, LogConfig, OpenLog};
 use crate::server::control;
 
 /// Runs the broker, or whatever else `arguments` (without the program's name) ask for.
@@ -58,9 +58,11 @@ fn read_again(arguments: &[OsString]) -> Result<(Options, Vec<String>), String> 
 
 fn serve(mut options: Options, warnings: &[String], read_again: control::ReadAgain<'_>) -> ExitCode {
     // Before the log has a thread: some of what is prepared must happen while there is only one.
-    let signals = control::signals::block();
     let prepared = host::prepare(&mut options);
-    let logging = match Logging::install(&LogConfig::from(&options)) {
+    let log = OpenLog::open(LogConfig::from(&options));
+    // Not earlier: opening a FIFO waits for its reader, and a signal has to end that.
+    let signals = control::signals::block();
+    let logging = match log.and_then(OpenLog::install) {
         Ok(logging) => logging,
         Err(error) => return refuse(&error.to_string(), options.log_format),
     };

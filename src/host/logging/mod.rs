@@ -131,22 +131,36 @@ pub(crate) struct Logging {
     settings: Arc<Settings>,
 }
 
-impl Logging {
-    /// Opens the log and makes it the process's subscriber. Called once: the time zone is read here
-    /// and kept, with the rules by which its difference to UTC changes.
-    pub(crate) fn install(config: &LogConfig) -> Result<Self, LogError> {
+/// A log that has no thread yet.
+pub(crate) struct OpenLog {
+    config: LogConfig,
+    settings: Arc<Settings>,
+    output: Output,
+}
+
+impl OpenLog {
+    /// Called once: the time zone is read here and kept, with the rules by which its difference to UTC changes.
+    pub(crate) fn open(config: LogConfig) -> Result<Self, LogError> {
         let settings = Arc::new(Settings::new(std::process::id(), TimeZone::system()));
-        let output = Output::open(config, settings.zone(config.utc))?;
-        settings.set(config, output.is_terminal());
+        let output = Output::open(&config, settings.zone(config.utc))?;
+        settings.set(&config, output.is_terminal());
+        Ok(Self { config, settings, output })
+    }
+
+    /// Starts its thread, and makes it the process's subscriber.
+    pub(crate) fn install(self) -> Result<Logging, LogError> {
+        let Self { config, settings, output } = self;
         let thread = LogThread::start(output, settings.style())?;
         let layer = LineLayer { settings: settings.clone(), queue: thread.queue() };
         tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer))
             .map_err(|_| LogError::AlreadyInstalled)?;
-        switch(config);
+        switch(&config);
         report_panics(settings.clone());
-        Ok(Self { thread, settings })
+        Ok(Logging { thread, settings })
     }
+}
 
+impl Logging {
     /// Opens what [`Logging::change`] needs to write by `new` instead of `old`.
     ///
     /// # Errors
