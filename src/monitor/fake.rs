@@ -12,7 +12,7 @@ use crate::auth::AccessTable;
 use crate::base::clock::{Moment, Tick};
 use crate::config::Options;
 use crate::shard::snapshot::{
-    ConnKind, ConnSnapshot, Counters, Fault, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want,
+    ConnKind, ConnSnapshot, Counters, PLACES_AT_ONCE, ServiceSnapshot, ShardSnapshot, SubSnapshot, Want,
 };
 
 /// A server over a real socket.
@@ -86,9 +86,8 @@ impl Source for FakeSource {
         shards
     }
 
-    fn faults(&self) -> Vec<Fault> {
-        let services = self.shards.iter().filter_map(|shard| shard.service.as_ref());
-        services.flat_map(|service| service.faults.clone()).collect()
+    fn services(&self) -> Vec<ServiceSnapshot> {
+        self.shards.iter().filter_map(|shard| shard.service.clone()).collect()
     }
 }
 

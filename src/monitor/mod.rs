@@ -37,7 +37,7 @@ use crate::auth::AccessTable;
 use crate::backup::{Archivers, Report};
 use crate::base::clock::Moment;
 use crate::config::Options;
-use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
+use crate::shard::snapshot::{ServiceSnapshot, ShardSnapshot, Want};
 use crate::topology::Overview;
 use crate::wire::tls::ocsp;
 
@@ -49,9 +49,9 @@ pub trait Source: Send + Sync + 'static {
     /// Asks every shard. May block for up to two seconds; a shard that does not answer is missing from the result.
     fn shards(&self, want: Want) -> Vec<ShardSnapshot>;
 
-    /// What is wrong with storage at the moment, for people. May block for half a second; what a shard does not say in
+    /// The faults and warnings of storage at the moment. May block for half a second; what a shard does not say in
     /// that time is not known.
-    fn faults(&self) -> Vec<Fault>;
+    fn services(&self) -> Vec<ServiceSnapshot>;
 }
 
 /// What is true of the whole server.

@@ -1,6 +1,5 @@
 //! Makes the documents of monitoring, for HTTP and for the system account alike. Its calls wait for the shards.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -182,29 +181,26 @@ fn mqtt_warnings(facts: &Facts) -> BTreeSet<String> {
 /// As [`Reporter::health`], without a line in the log.
 pub(super) fn health(source: &dyn Source, params: &HealthzParams) -> Result<Health, Unmade> {
     let facts = source.facts();
-    let faults = if facts.stores { source.faults() } else { Vec::new() };
-    let warnings = RefCell::new(mqtt_warnings(&facts));
-    for (name, report) in [("backup", facts.backup_report()), ("tiering", facts.tiering_report())] {
-        warnings.borrow_mut().extend(report.and_then(|it| it.failure).map(|it| format!("{name} fails: {it}")));
+    let (mut faults, mut warnings) = (Vec::new(), mqtt_warnings(&facts));
+    for service in if facts.stores { source.services() } else { Vec::new() } {
+        faults.extend(service.faults);
+        warnings.extend(service.warnings);
     }
-    let note_warnings = |shards: &Vec<ShardSnapshot>| {
-        warnings.borrow_mut().extend(shards.iter().flat_map(|shard| &shard.service).flat_map(|it| it.warnings.clone()));
-    };
+    for (name, report) in [("backup", facts.backup_report()), ("tiering", facts.tiering_report())] {
+        warnings.extend(report.and_then(|it| it.failure).map(|it| format!("{name} fails: {it}")));
+    }
     // What a shard that is too busy to answer has is not missing.
     let examined = if facts.stores && facts.options.jetstream.is_some() {
-        params.examine(facts.has_routed_jetstream(), &facts.overview.route_failures, |want| {
-            all_shards(source, want).inspect(note_warnings)
-        })?
+        params.examine(facts.has_routed_jetstream(), &facts.overview.route_failures, |want| all_shards(source, want))?
     } else {
         Vec::new()
     };
     let is_node = facts.options.streaming.as_ref().is_some_and(|streaming| streaming.clustering.is_some());
     let want = Want { service: ServiceWant { node_fault: true, ..ServiceWant::default() }.into(), ..Want::default() };
     let shards = if is_node { source.shards(want) } else { Vec::new() };
-    note_warnings(&shards);
     let of_node = shards.iter().find_map(|shard| ServiceReport::of(shard)?.node_fault.as_ref());
     let obstacle = facts.overview.conflicts.values().next().or(of_node).map(String::as_str);
-    Ok(healthz(params, facts.readiness, &faults, obstacle, examined).with_warnings(Vec::from_iter(warnings.take())))
+    Ok(healthz(params, facts.readiness, &faults, obstacle, examined).with_warnings(Vec::from_iter(warnings)))
 }
 
 pub(super) fn all_shards(source: &dyn Source, want: Want) -> Result<Vec<ShardSnapshot>, Unmade> {

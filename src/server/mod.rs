@@ -49,7 +49,7 @@ use crate::io::net::tls::handshakes::{Handshake, Handshakes, Opening};
 use crate::io::net::tls::ocsp::Ocsp;
 use crate::io::net::upgrades::Upgrades;
 use crate::shard::memory::Budget;
-use crate::shard::snapshot::{ConnKind, Fault, ShardSnapshot, Want};
+use crate::shard::snapshot::{ConnKind, ServiceSnapshot, ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
 use crate::topology::{Certificates, Outer, Settings, Topology};
 use crate::wire::info::{ServerInfo, TlsNotice};
@@ -305,11 +305,11 @@ impl MonitorHandle {
         self.snapshots_until(want, answer_deadline())
     }
 
-    /// What is wrong with the logs of the shards' services; waits for at most half a second.
+    /// The shards' services with their faults and warnings, but no details; waits for at most half a second.
     #[must_use]
-    pub fn faults(&self) -> Vec<Fault> {
+    pub fn services(&self) -> Vec<ServiceSnapshot> {
         let all = self.snapshots_until(Want::default(), Instant::now() + FAULTS_TIME);
-        all.into_iter().filter_map(|snapshot| snapshot.service).flat_map(|service| service.faults).collect()
+        all.into_iter().filter_map(|snapshot| snapshot.service).collect()
     }
 
     fn snapshots_until(&self, want: Want, deadline: Instant) -> Vec<ShardSnapshot> {

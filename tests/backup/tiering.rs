@@ -220,6 +220,7 @@ fn without_the_archive_publishers_go_on_and_readers_wait() {
     origin.restart();
     assert!(origin.get(&json!({"seq": 50}))["error"]["description"].to_string().contains("archive"));
     origin.server.await_stderr("Streams have messages in an archive, and none is open");
+    assert!(origin.server.get("/healthz").body.contains("none is open"));
     origin.grow(20);
     assert_eq!(origin.api.stream_state("S")["first_seq"], 21);
     assert_eq!(origin.get(&json!({"seq": 120}))["message"]["seq"], 120);

@@ -199,10 +199,10 @@ fn a_service_stores_and_answers() {
     assert_eq!(last, [MESSAGES; SHARDS as usize]);
     client.expect_nothing();
 
-    assert_eq!(server.monitor().faults(), []);
+    let faults = || Vec::from_iter(server.monitor().services().into_iter().flat_map(|it| it.faults).map(|it| it.text));
+    assert!(faults().is_empty());
     notices.lock().expect("nobody panics with it").push("the disk is tired".into());
-    let faults = Vec::from_iter(server.monitor().faults().into_iter().map(|fault| fault.text));
-    assert_eq!(faults, ["the disk is tired"; SHARDS as usize]);
+    assert_eq!(faults(), ["the disk is tired"; SHARDS as usize]);
     notices.lock().expect("nobody panics with it").clear();
 
     server.drain(Duration::from_secs(2));

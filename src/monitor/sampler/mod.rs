@@ -23,7 +23,7 @@ use crate::base::clock::Moment;
 use crate::base::sys::thread_cpu_time;
 use crate::jetstream::accounts::Account;
 use crate::jetstream::cluster::ClusterSnapshot;
-use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
+use crate::shard::snapshot::{ServiceSnapshot, ShardSnapshot, Want};
 
 /// An open page keeps four samples fresh, which thus take at most 1.3 % of one core together.
 const PAUSE_FACTOR: u32 = 300;
@@ -170,8 +170,8 @@ impl Source for Metered {
         shards
     }
 
-    fn faults(&self) -> Vec<Fault> {
-        self.source.faults()
+    fn services(&self) -> Vec<ServiceSnapshot> {
+        self.source.services()
     }
 }
 

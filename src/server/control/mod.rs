@@ -47,7 +47,7 @@ use crate::monitor::{self, Facts, MonitorServer, Readiness, Reporter, Source};
 use crate::resolver::Resolver;
 use crate::server::{MonitorHandle, Server};
 use crate::shard::ServerState;
-use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
+use crate::shard::snapshot::{ServiceSnapshot, ShardSnapshot, Want};
 use crate::topology::{Outer, Overview};
 use crate::wire::info::ServerInfo;
 use crate::wire::tls::{Context, Current, HandshakeFirst, ocsp};
@@ -553,7 +553,7 @@ impl Source for BrokerSource {
         self.shards.snapshots(want)
     }
 
-    fn faults(&self) -> Vec<Fault> {
-        self.shards.faults()
+    fn services(&self) -> Vec<ServiceSnapshot> {
+        self.shards.services()
     }
 }
