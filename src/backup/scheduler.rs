@@ -257,7 +257,7 @@ async fn step(
         None => Chain::load(context, stream).await?,
     };
     if wants_full {
-        chain.forget_base();
+        chain.start_anew();
     }
     if listed.is_some() && listed != chain.fingerprint() {
         outcome.covered = chain.step(context, stream).await?;

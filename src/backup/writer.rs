@@ -55,8 +55,9 @@ pub(super) struct Stream {
 pub(super) struct Chain {
     /// The last name among its points.
     newest: Option<PointName>,
-    /// What the next point builds on.
+    /// What the next point builds on. If that is to have all messages again, it only tells whether the stream has lost changes.
     base: Option<Base>,
+    starts_anew: bool,
     /// See [`Point::before_loss`].
     before_loss: Option<Time>,
     /// When one of its points expires.
@@ -92,19 +93,25 @@ impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
     pub(super) async fn load(context: &Context, Stream { folder, identity, .. }: &Stream) -> Result<Self> {
         let names = context.archive.points(folder).await?;
-        let mut base = None;
+        let (mut base, mut starts_anew) = (None, false);
         if let Some(&name) = names.iter().rfind(|name| name.kind != PointKind::Deleted) {
             match context.archive.point(folder, name).await {
-                Ok((point, true)) => base = Live::decode(&point.live).map(|live| Base { name, point, live }),
-                Ok((_, false)) => tracing::info!("Backup: {} is written anew, for another key", describe(identity)),
+                Ok((point, has_present_key)) => {
+                    base = Live::decode(&point.live).map(|live| Base { name, point, live });
+                    starts_anew = !has_present_key;
+                }
                 Err(error @ Error::Failed(_)) => return Err(error),
                 Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(identity)),
             }
+        }
+        if starts_anew {
+            tracing::info!("Backup: {} is written anew, for another key", describe(identity));
         }
         let before_loss = base.as_ref().and_then(|base| base.point.before_loss);
         Ok(Self {
             newest: names.last().copied(),
             base,
+            starts_anew,
             before_loss,
             expires_at: expiry::next(&names, context.retention_ns),
         })
@@ -113,11 +120,11 @@ impl Chain {
     /// That of the stream as the archive has it.
     pub(super) fn fingerprint(&self) -> Option<u64> {
         let base = self.base.as_ref().filter(|it| it.name.kind == PointKind::Complete && Some(it.name) == self.newest);
-        base.map(|base| base.point.fingerprint)
+        base.filter(|_| !self.starts_anew).map(|base| base.point.fingerprint)
     }
 
-    pub(super) fn forget_base(&mut self) {
-        self.base = None;
+    pub(super) fn start_anew(&mut self) {
+        self.starts_anew = true;
     }
 
     /// Writes a point. If that is complete, it has all from before the returned time.
@@ -129,7 +136,8 @@ impl Chain {
             && !archive.has(&folder.point(base.name)).await?
         {
             context.is_doubted.set(true);
-            *self = Self::load(context, stream).await?;
+            let loaded = Self::load(context, stream).await?;
+            *self = Self { starts_anew: self.starts_anew || loaded.starts_anew, ..loaded };
         }
         let begun = Instant::now();
         let (Capture { description, fingerprint, state, live, hold, .. }, mut chunks) =
@@ -187,16 +195,18 @@ impl Chain {
             let kept = if is_complete { chunks_to_keep(&point.chunks, live) } else { point.chunks.clone() };
             let after = gaps(&kept, live).next().map_or(live.last(), |gap| gap.start() - 1);
             let captured = capture(after, live.last()).await?;
-            if captured.live.may_follow(live) && captured.anchor_time <= point.last_time {
+            if !captured.live.may_follow(live) || captured.anchor_time > point.last_time {
+                tracing::warn!(
+                    "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
+                    describe(&stream.identity),
+                    WireTime(Some(name.time)).text()
+                );
+                self.before_loss = Some(name.time);
+            } else if !self.starts_anew {
                 return Ok((captured, kept));
             }
-            tracing::warn!(
-                "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
-                describe(&stream.identity),
-                WireTime(Some(name.time)).text()
-            );
-            (self.before_loss, self.base) = (Some(name.time), None);
         }
+        (self.base, self.starts_anew) = (None, false);
         Ok((capture(0, 0).await?, Vec::new()))
     }
 }

@@ -86,10 +86,10 @@ fn numbers_that_a_restored_volume_gives_again_are_written_again() {
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
     assert_eq!(archive.restored(&format!("--at {before}")).contents("S"), lost);
 
-    // Later points still lead to what was lost.
+    // Later points still lead to what was lost, also those of a full backup.
     origin.restart();
     origin.fill("S", 1, 10);
-    back_up(&origin.server);
+    assert_eq!(try_back_up(&origin.server, &["--full"]).code, Some(0));
     let said = archive.run(&format!("restore --server {}", origin.server.url()), 0);
     let time = said.split_once("--at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
     assert!(archive.run("backup list", 0).contains(&format!("--at {time}")));
