@@ -1,5 +1,7 @@
 //! Finds the streams in an archive, each as it was at a time.
 
+use std::collections::HashSet;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::archive::Archive;
@@ -44,8 +46,8 @@ pub(crate) struct Catalog {
     pub(crate) streams: Vec<Found>,
     /// Why a point cannot be read. It may be of a stream that was chosen.
     pub(crate) unreadable: Vec<Error>,
-    /// The earliest points of streams that were there at the chosen time, and whose points of that time have expired.
-    pub(crate) expired: Vec<Found>,
+    /// The earliest points of streams that were there at the chosen time, and have none that early.
+    pub(crate) too_late: Vec<Found>,
     /// Streams whose first backup is not complete yet, which may be among the chosen ones too.
     pub(crate) unfinished: usize,
 }
@@ -78,10 +80,13 @@ impl Catalog {
         };
         while let Some(part) = parts.try_next().await? {
             all.streams.extend(part.streams.into_iter().filter(is_chosen));
-            all.expired.extend(part.expired.into_iter().filter(is_chosen));
+            all.too_late.extend(part.too_late.into_iter().filter(is_chosen));
             all.unreadable.extend(part.unreadable);
             all.unfinished += part.unfinished;
         }
+        // Servers that were filled by a restore have streams that are older than their source.
+        let sources = HashSet::<_>::from_iter(all.streams.iter().map(|it| &it.folder.source));
+        all.too_late.retain(|it| sources.is_empty() || sources.contains(&it.folder.source));
         all.streams.sort_by_cached_key(|it| {
             (it.folder.source.clone(), it.point.account.clone(), it.point.name.clone(), it.time)
         });
@@ -95,8 +100,8 @@ impl Catalog {
             let names = archive.points(&folder).await?;
             let earlier = &names[..names.partition_point(|name| at.is_none_or(|at| name.time <= at))];
             let is_deleted = earlier.last().is_some_and(|name| name.kind == PointKind::Deleted);
-            let orphan = names.first().filter(|name| name.kind == PointKind::Complete && name.parent != 0);
-            let Some(&name) = earlier.iter().rfind(|name| name.kind == PointKind::Complete).or(orphan) else {
+            let is_complete = |name: &&PointName| name.kind == PointKind::Complete;
+            let Some(&name) = earlier.iter().rfind(is_complete).or(names.first().filter(is_complete)) else {
                 return Ok(Self { unfinished: usize::from(!earlier.is_empty() && !is_deleted), ..Self::default() });
             };
             match read_point(archive, &folder, name).await {
@@ -111,7 +116,7 @@ impl Catalog {
             Found { folder, time: name.time, point, live, first_time: times[0], points: times.len(), is_deleted };
         Ok(match at.filter(|at| *at < found.time) {
             None => Self { streams: vec![found], ..Self::default() },
-            Some(at) if found.point.created <= at => Self { expired: vec![found], ..Self::default() },
+            Some(at) if found.point.created <= at => Self { too_late: vec![found], ..Self::default() },
             Some(_) => Self::default(),
         })
     }

@@ -120,14 +120,15 @@ fn a_deleted_stream_is_restored_by_its_name_and_goes_after_the_retention() {
     back_up(&origin.server);
     wait_until("it is marked", TIMEOUT, || archive.list().iter().any(|stream| stream["deleted"] == true));
     let target = Origin::start_with("jetstream { store_dir: store }");
-    assert!(!archive.run(&format!("restore --server {}", target.server.url()), 0).contains("GONE"));
+    let said = archive.run(&format!("restore --server {}", target.server.url()), 0);
+    assert!(!said.contains("GONE") && said.contains("left out: 1 deleted stream"), "{said}");
     assert_eq!(archive.restored("--stream GONE").contents("GONE"), expected);
 
     origin.config.reload(&origin.server, &Origin::text(&archive, "interval: 100ms, retention: 100ms"));
     wait_until("one point is left", TIMEOUT, || archive.objects("points").len() + archive.objects("data").len() == 2);
     assert_eq!(archive.restored("").contents("RING"), origin.contents("RING"));
     let said = archive.run(&format!("restore --server {} --at {before}", target.server.url()), 1);
-    assert!(said.contains("RING: its points before") && said.contains("have expired"), "{said}");
+    assert!(said.contains("RING: it has no point before"), "{said}");
 }
 
 #[test]

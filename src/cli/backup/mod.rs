@@ -82,9 +82,9 @@ impl Progress {
         let bar = ProgressBar::new(streams.into_iter().map(Contents::bytes).sum());
         let progress = Self { bar: bar.with_style(style.expect("it is well-formed")), failures: 0.into() };
         catalog.unreadable.iter().for_each(|error| progress.fail(&Error::from(error.clone()).text));
-        for found in &catalog.expired {
+        for found in &catalog.too_late {
             let first = WireTime(Some(found.time)).text();
-            progress.fail(&format!("{}: its points before {first} have expired", title(found)));
+            progress.fail(&format!("{}: it has no point before {first}", title(found)));
         }
         if catalog.unfinished > 0 {
             progress

@@ -3,6 +3,7 @@
 //! A stream is there whole or not at all, and one that is there is left alone. So a run that was interrupted is simply repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write as _};
 use std::rc::Rc;
 
 use serde_json::Value;
@@ -19,6 +20,7 @@ use crate::cli::remote::error::{Cause, Result, retry};
 use crate::cli::remote::login::{Endpoint, Files, Login};
 use crate::cli::remote::{self, printable};
 use crate::cli::store_tool::OfflineStore;
+use crate::cli::store_tool::describe::count;
 use crate::config::DEFAULT_ACCOUNT;
 
 /// Carries out the command. The error is one line for standard error.
@@ -105,9 +107,14 @@ fn choose<'a>(catalog: &'a Catalog, choice: &Choice) -> Result<Vec<&'a Found>> {
     wanted.sort_by_key(|it| (!it.is_deleted, it.time));
     let by_name =
         BTreeMap::from_iter(wanted.into_iter().map(|it| ((&it.folder.source, &it.point.account, &it.point.name), it)));
-    if by_name.is_empty() && catalog.unreadable.is_empty() && catalog.expired.is_empty() && catalog.unfinished == 0 {
+    if by_name.is_empty() && catalog.unreadable.is_empty() && catalog.too_late.is_empty() && catalog.unfinished == 0 {
         let of_account = choice.account.as_ref().map(|name| format!(" of account {name}")).unwrap_or_default();
         return Err(format!("the archive has no such stream{of_account} (see leat backup list)").into());
+    }
+    // A stream that a restored volume lacks counts as deleted too.
+    let deleted = catalog.streams.iter().filter(|it| it.is_deleted && choice.name.is_none()).count();
+    if deleted > 0 {
+        let _ = writeln!(io::stdout(), "left out: {} (see leat backup list)", count(deleted as u64, "deleted stream"));
     }
     Ok(by_name.into_values().collect())
 }

@@ -91,51 +91,44 @@ async fn restore(
     config["num_replicas"] = replicas.into();
     config.as_object_mut().filter(|_| shape.drops_placement).map(|members| members.remove("placement"));
     let setback = setbacks.of(archive, found).await;
-    let begin = async || {
-        let attempt = async |limit| match (client.find_stream(&point.name).await?, &setback) {
-            (Some(info), _) => check_existing(&info, found).map(|()| None),
-            (None, Ok(_)) => Restore::begin(client, &point.name, &config, limit).await.map(Some),
-            (None, Err(error)) => Err(error.clone()),
-        };
-        retry(attempt).await
+    let begin = async |limit| match (client.find_stream(&point.name).await?, &setback) {
+        (Some(info), _) => check_existing(&info, found).map(|()| None),
+        (None, Ok(setback)) => Ok(Some((Restore::begin(client, &point.name, &config, limit).await?, setback))),
+        (None, Err(error)) => Err(error.clone()),
     };
-    let Some(mut restore) = begin().await? else {
-        progress.bar.inc(Contents::bytes(found));
-        let doubt = |takers| {
-            format!(
-                "; unless it was restored together with {takers}, messages that it has given away may be missing there"
-            )
+    let (last_seq, has_consumers, mut attempt) = (ties.last_seq(found), !shape.drops_consumers, 1);
+    let (sent, mut remark) = loop {
+        let Some((restore, (setback, remark))) = retry(&begin).await? else {
+            progress.bar.inc(Contents::bytes(found));
+            return Ok(left_alone(found, setbacks));
         };
-        return Ok(format!(
-            "it is there already, and is left as it is{}{}",
-            loss(found),
-            setbacks.takers(found).map(doubt).unwrap_or_default()
-        ));
-    };
-    let (setback, remark) = setback.as_ref().map_err(Clone::clone)?;
-    let (setback, mut remark) = (setback.as_ref(), remark.clone());
-    let sent = setback.and_then(|it| it.found).unwrap_or(found);
-    progress.bar.inc_length(Contents::bytes(sent).saturating_sub(Contents::bytes(found)));
-    let (last_seq, has_consumers) = (ties.last_seq(found), !shape.drops_consumers);
-    let shipment = Shipment { found: sent, last_seq, setback, replicas, has_consumers };
-    for attempt in 1.. {
+        let (setback, sent) = (setback.as_ref(), setback.as_ref().and_then(|it| it.found).unwrap_or(found));
+        if attempt == 1 {
+            progress.bar.inc_length(Contents::bytes(sent).saturating_sub(Contents::bytes(found)));
+        }
+        let shipment = Shipment { found: sent, last_seq, setback, replicas, has_consumers };
         match shipment.deliver(restore, archive, progress).await {
-            Ok(()) => break,
+            Ok(()) => break (sent, remark.clone()),
             Err(error) if error.is_transient() && attempt < ATTEMPTS_MAX => {
                 progress.warn(&format!("{}: it is sent again: {error}", title(found)));
+                attempt += 1;
             }
             Err(error) => return Err(setback.iter().fold(error, |error, setback| setback.explain(error))),
         }
-        // If it is there, only the last answer was lost.
-        let Some(next) = begin().await? else { break };
-        restore = next;
-    }
+    };
     if let Some(takers) = Some(ties.absent(found)).filter(|takers| !takers.is_empty()) {
         remark += &format!("; it has given messages to {}, which is not restored with it", list(&takers));
     }
     let change =
         if replicas == former { String::new() } else { format!("; its replicas were {former}, and are {replicas}") };
     Ok(format!("restored: {}{change}{}{remark}", summary(sent), loss(found)))
+}
+
+fn left_alone(found: &Found, setbacks: &Setbacks<'_>) -> String {
+    let doubt = setbacks.takers(found).map(|takers| {
+        format!("; unless it was restored together with {takers}, messages that it has given away may be missing there")
+    });
+    format!("it is there already, and is left as it is{}{}", loss(found), doubt.unwrap_or_default())
 }
 
 /// Whether a stream with the name of a point can be what that has become.
