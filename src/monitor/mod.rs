@@ -97,7 +97,7 @@ pub struct Facts {
     pub(crate) readiness: Readiness,
     /// Where the files of the store are; `None` if there are none.
     pub(crate) store_dir: Option<PathBuf>,
-    /// Whether anything is stored, so that [`Source::faults`] may know something.
+    /// Whether anything is stored, so that [`Source::services`] may know something.
     pub(crate) stores: bool,
     /// Whether another member of its fault-tolerance group serves NATS Streaming.
     pub(crate) is_standby: bool,
