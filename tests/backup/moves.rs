@@ -358,8 +358,10 @@ fn a_queue_does_not_go_back_into_the_history_that_a_restored_volume_has_left() {
     snapshot.restore(&store);
     origin.config.rewrite(&format!("jetstream {{ store_dir: store }}\n{SYSTEM}"));
     origin.restart();
-    origin.api.store("JOBS.new", 3);
+    origin.api.store("JOBS.new", 2);
     origin.fail_next(1);
+    // Its flush also covers the end of the move, which a kill could undo.
+    origin.api.store("JOBS.new", 1);
     origin.config.rewrite(&Origin::text(&archive, ""));
     origin.restart();
     back_up(&origin.server);
