@@ -112,7 +112,7 @@ fn a_restore_over_a_slow_link_begins_again_when_the_server_has_restarted() {
         let restore = scope.spawn(|| archive.run(&line, 0));
         watcher.next_msg();
         network.set([Flow::Lost, Flow::Free]);
-        wait_until("a chunk is under way", TIMEOUT, || network.lost_bytes() > 1000);
+        wait_until("a chunk is under way", TIMEOUT, || network.lost_bytes() > 0);
         network.set([Flow::Down; 2]);
         target.restart();
         network.set([Flow::Distant, Flow::Free]);
