@@ -7,6 +7,7 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::{Archive, back_up};
+use crate::cluster::network::{Flow, Network};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
 use crate::support::wait_until;
 
@@ -89,4 +90,36 @@ fn a_stream_counts_as_deleted_when_it_is_and_not_while_its_server_is_away() {
     let deleted = || Vec::from_iter(archive.list().iter().map(|stream| stream["deleted"] == true));
     wait_until("one is marked", ELECTION, || deleted().contains(&true));
     assert_eq!(deleted(), [false, true]);
+}
+
+#[test]
+fn a_restore_begins_again_when_another_server_has_ended_with_its_data() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |number, settings| {
+        settings.top += &format!("\nserver_tags: [t{number}]{}", archive.block(""));
+    });
+    let mut caller = cluster.caller(0);
+    caller.expect("STREAM.CREATE.S", &json!({"name": "S", "placement": {"tags": ["t1"]}}));
+    (0..10).for_each(|nth| _ = caller.store("S", &nth.to_string().repeat(50_000)));
+    back_up(&cluster[0]);
+    caller.expect("STREAM.DELETE.S", &Value::Null);
+
+    let (network, mut watcher) = (Network::new(), cluster[0].client());
+    let line = format!("restore --stream S --server 127.0.0.1:{}", network.proxy(0, cluster[0].addr().port()));
+    watcher.subscribe("$JS.SNAPSHOT.RESTORE.>", "1");
+    network.set([Flow::Late, Flow::Free]);
+    let said = thread::scope(|scope| {
+        let restore = scope.spawn(|| archive.run(&line, 0));
+        watcher.next_msg();
+        cluster.pause(1);
+        // A probe has one byte.
+        while watcher.next_msg().payload.len() > 1 {}
+        drop(watcher);
+        cluster.kill(1);
+        cluster.restart(1);
+        network.set([Flow::Free; 2]);
+        restore.join().unwrap()
+    });
+    assert!(said.contains("it is sent again") && !said.contains("no answer"), "{said}");
+    assert_eq!(caller.expect("STREAM.INFO.S", &Value::Null)["state"]["messages"], 10);
 }

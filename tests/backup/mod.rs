@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::support::cluster::ELECTION;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Finished, Server, run, run_with, skip_on_peer};
+use crate::support::{Finished, Server, run, run_within, skip_on_peer};
 
 /// Clients without credentials stay in the default account.
 pub(crate) const SYSTEM: &str = "accounts { SYS { users: [{user: SYS, password: x}] } }\nsystem_account: SYS\n";
@@ -52,7 +53,7 @@ impl Archive {
 
     fn attempt(&self, line: &str) -> Finished {
         let args = Vec::from_iter(line.split_whitespace().chain([&*self.url]));
-        run_with(&args, &Vec::from_iter(self.variables.iter().map(|(name, value)| (*name, &**value))))
+        run_within(ELECTION, &args, &Vec::from_iter(self.variables.iter().map(|(name, value)| (*name, &**value))))
     }
 
     /// Runs a command on it, and returns all that it says.

@@ -43,7 +43,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use client::{Client, Msg, TIMEOUT, show};
 pub(crate) use http::{HttpReply, http_get, http_get_over};
-pub(crate) use server::{Finished, Server, ServerBuilder, leat_command, run, run_with};
+pub(crate) use server::{Finished, Server, ServerBuilder, leat_command, run, run_with, run_within};
 
 /// Polls `condition` until it yields a value. Panics with `what` when that has not happened after `limit`.
 #[track_caller]

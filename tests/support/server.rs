@@ -58,6 +58,11 @@ pub(crate) fn run(args: &[&str]) -> Finished {
 
 /// As [`run`], with these variables in the environment.
 pub(crate) fn run_with(args: &[&str], variables: &[(&str, &str)]) -> Finished {
+    run_within(TIMEOUT, args, variables)
+}
+
+/// The same for a command that may have to wait, as for an election.
+pub(crate) fn run_within(limit: Duration, args: &[&str], variables: &[(&str, &str)]) -> Finished {
     let dir = TempDir::new().expect("a temporary directory should be creatable");
     let (out, err) = (dir.path().join("stdout"), dir.path().join("stderr"));
     let mut child = Command::new(peer_binary().unwrap_or_else(leat_binary))
@@ -68,7 +73,7 @@ pub(crate) fn run_with(args: &[&str], variables: &[(&str, &str)]) -> Finished {
         .stderr(File::create(&err).expect("the error file should be creatable"))
         .spawn()
         .expect("the server binary should start");
-    let status = wait_exit(&mut child, TIMEOUT);
+    let status = wait_exit(&mut child, limit);
     if status.is_none() {
         kill(&mut child);
     }

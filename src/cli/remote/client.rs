@@ -305,8 +305,13 @@ impl Client {
 }
 
 impl Asked<'_> {
-    pub(crate) async fn answer(mut self, deadline: Instant) -> Result<OwnedMessage> {
-        let Self { client, subject, answer, .. } = &mut self;
+    pub(crate) fn is_answered(&self) -> bool {
+        !self.answer.is_empty()
+    }
+
+    /// It may be called again if it was cancelled, and not after it has returned.
+    pub(crate) async fn answer(&mut self, deadline: Instant) -> Result<OwnedMessage> {
+        let Self { client, subject, answer, .. } = self;
         match timeout_at(deadline, answer).await {
             Ok(Ok(Ok(answer))) if answer.headers.starts_with(b"NATS/1.0 503") => Err(Error {
                 cause: Cause::NoResponders,

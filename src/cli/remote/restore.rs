@@ -6,12 +6,13 @@ use std::time::Duration;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::client::{Asked, Client};
 use super::error::{Cause, Error, Result};
 use crate::jetstream::api::errors::STREAM_NAME_IN_USE;
 use crate::wire::client::OwnedMessage;
+use crate::wire::s2;
 
 const FIRST_CHUNK_BYTES: usize = 16 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -21,6 +22,8 @@ const WINDOW_BYTES_MAX: usize = 2 << 20;
 const COUNTED_BYTES_MIN: usize = 1 << 10;
 /// The window shrinks if an answer takes longer. Restores share a connection, and Leat gives up one that is silent for five seconds.
 const QUICK_ANSWER: Duration = Duration::from_millis(500);
+/// A server of a cluster can end without a word to the client. While an answer is overdue, a probe finds that out so often.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The error code of a restore whose name is taken.
 const RESTORING: u16 = 10130;
 
@@ -33,10 +36,12 @@ pub(crate) struct Restore<'a> {
     unanswered: VecDeque<Chunk<'a>>,
     unanswered_bytes: usize,
     window_bytes: usize,
+    answered_at: Instant,
 }
 
 struct Chunk<'a> {
     asked: Asked<'a>,
+    /// What it takes of the window. A probe takes nothing, or on a slow link one would always be in the way.
     bytes: usize,
     sent_at: Instant,
 }
@@ -60,8 +65,8 @@ impl<'a> Restore<'a> {
                 Err(Error::unavailable(error.text))
             }
             outcome => {
-                let subject = outcome?.deliver_subject;
-                Ok(Self { target, call, subject, unanswered: VecDeque::new(), unanswered_bytes: 0, window_bytes: 0 })
+                let (subject, unanswered, answered_at) = (outcome?.deliver_subject, VecDeque::new(), Instant::now());
+                Ok(Self { target, call, subject, unanswered, unanswered_bytes: 0, window_bytes: 0, answered_at })
             }
         }
     }
@@ -69,29 +74,29 @@ impl<'a> Restore<'a> {
     /// A failure may be that of earlier bytes.
     pub(crate) async fn send(&mut self, mut rest: &[u8], limit: Duration) -> Result<()> {
         while !rest.is_empty() {
-            let chunk;
-            (chunk, rest) =
-                rest.split_at(self.window_bytes.max(FIRST_CHUNK_BYTES).min(chunk_bytes(self.target)).min(rest.len()));
-            let bytes = chunk.len().max(COUNTED_BYTES_MIN);
-            self.await_answers(self.window_bytes.saturating_sub(bytes), limit).await?;
-            let sent_at = Instant::now();
-            let asked = self.target.ask(self.subject.as_bytes(), b"", chunk, sent_at + limit).await?;
-            self.unanswered.push_back(Chunk { asked, bytes, sent_at });
-            self.unanswered_bytes += bytes;
+            let length = self.window_bytes.max(FIRST_CHUNK_BYTES).min(chunk_bytes(self.target)).min(rest.len());
+            let bytes = length.max(COUNTED_BYTES_MIN);
+            let has_room = self.await_answers(self.window_bytes.saturating_sub(bytes), limit).await?;
+            // Within a frame, the only probe that does no harm is the next byte.
+            let (length, bytes) = if has_room { (length, bytes) } else { (1, 0) };
+            self.send_chunk(&rest[..length], bytes, limit).await?;
+            rest = &rest[length..];
         }
         Ok(())
     }
 
-    /// Waits until Leat has taken all that was sent.
+    /// Waits until Leat has taken all that was sent, which has to end with a frame.
     pub(crate) async fn flush(&mut self, limit: Duration) -> Result<()> {
-        self.await_answers(0, limit).await
+        while !self.await_answers(0, limit).await? {
+            self.send_chunk(s2::IDENTIFIER, 0, limit).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn end(mut self, limit: Duration) -> Result<()> {
         self.flush(limit).await?;
-        self.check(
-            &self.target.request(&self.subject, "", b"", limit).await.map_err(|error| self.explain(error))?.payload,
-        )
+        let answer = self.target.request(&self.subject, "", b"", limit).await;
+        self.check(&answer.map_err(|error| self.explain(error))?.payload)
     }
 
     /// Frees the name at once. If this does not arrive, Leat does so by itself.
@@ -100,11 +105,30 @@ impl<'a> Restore<'a> {
         let _ = self.target.flush().await;
     }
 
-    async fn await_answers(&mut self, left_bytes_max: usize, limit: Duration) -> Result<()> {
+    async fn send_chunk(&mut self, chunk: &[u8], bytes: usize, limit: Duration) -> Result<()> {
+        let sent_at = Instant::now();
+        let asked = self.target.ask(self.subject.as_bytes(), b"", chunk, sent_at + limit).await?;
+        self.unanswered.push_back(Chunk { asked, bytes, sent_at });
+        self.unanswered_bytes += bytes;
+        Ok(())
+    }
+
+    /// Returns `false` if a probe is due first.
+    async fn await_answers(&mut self, left_bytes_max: usize, limit: Duration) -> Result<bool> {
         while self.unanswered_bytes > left_bytes_max {
-            let Chunk { asked, bytes, sent_at } = self.unanswered.pop_front().expect("its bytes are counted");
-            let answer = asked.answer(Instant::now() + limit).await.map_err(|error| self.explain(error))?.payload;
-            self.unanswered_bytes -= bytes;
+            let oldest = self.unanswered.front_mut().expect("its bytes are counted");
+            let (bytes, sent_at) = (oldest.bytes, oldest.sent_at);
+            let deadline = sent_at.max(self.answered_at) + limit;
+            let Ok(answer) = timeout(PROBE_INTERVAL, oldest.asked.answer(deadline)).await else {
+                // Answers come in order.
+                if self.unanswered.iter().any(|chunk| chunk.asked.is_answered()) {
+                    return Err(Error::unavailable(format!("{} has lost a part of the data", self.target.side())));
+                }
+                return Ok(false);
+            };
+            self.unanswered.pop_front();
+            (self.unanswered_bytes, self.answered_at) = (self.unanswered_bytes - bytes, Instant::now());
+            let answer = answer.map_err(|error| self.explain(error))?.payload;
             let is_quick = sent_at.elapsed() < QUICK_ANSWER;
             self.window_bytes =
                 if is_quick { WINDOW_BYTES_MAX.min(self.window_bytes + bytes) } else { self.window_bytes / 2 };
@@ -112,7 +136,7 @@ impl<'a> Restore<'a> {
                 self.check(&answer)?;
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     fn explain(&self, error: Error) -> Error {
