@@ -147,6 +147,8 @@ pub(crate) struct ConsumerSummary {
     /// Since the last delivery and the last acknowledgement, if there was one.
     pub(crate) since_delivery_ns: Option<i64>,
     pub(crate) since_ack_ns: Option<i64>,
+    /// A read of its stream's archive is slow, or has failed.
+    pub(crate) awaits_archive: bool,
     pub(crate) num_pending: u64,
     pub(crate) num_ack_pending: u64,
     pub(crate) num_redelivered: u64,

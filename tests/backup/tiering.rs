@@ -232,6 +232,9 @@ fn without_the_archive_publishers_go_on_and_readers_wait() {
     origin.config.reload(&origin.server, &only_reading);
     await_doubt(&origin.server);
     assert_eq!(metric(&origin.server, "leat_tiering_failing"), 1);
+    wait_until("the page says why", TIMEOUT, || {
+        origin.server.get("/live/streams.json").body.contains("the archive is late")
+    });
     reader.0.expect_nothing();
     fs::rename(away, place).unwrap();
     (21..=120).for_each(|seq| assert!(reader.0.next_msg().text() == payload(seq)));

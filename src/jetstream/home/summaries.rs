@@ -91,6 +91,7 @@ impl Inspector<'_> {
             ack_floor: info.ack_floor,
             since_delivery_ns: info.delivered_at.map(|at| context.now.tick() - at),
             since_ack_ns: info.acknowledged_at.map(|at| context.now.tick() - at),
+            awaits_archive: context.store.awaits_archive(key.stream),
             num_pending: info.num_pending,
             num_ack_pending: info.num_ack_pending,
             num_redelivered: info.num_redelivered,

@@ -216,6 +216,8 @@ fn consumer_state(it @ ConsumerSummary { config, .. }: &ConsumerSummary) -> &'st
         "nobody subscribed"
     } else if !is_push && it.num_waiting == 0 {
         "nobody pulls"
+    } else if it.awaits_archive && it.num_pending > 0 {
+        "the archive is late"
     } else {
         "ok"
     }
