@@ -177,7 +177,7 @@ impl Writer<'_> {
         match self.store_batch(context, of, &messages) {
             Ok(Admitted { seq, after, .. }) => {
                 let id = serde_json::to_string(&String::from_utf8_lossy(id)).expect("a string always serialises");
-                let more = format!(",\"batch\":{id},\"count\":{}}}", messages.len());
+                let more = format!(",\"batch\":{id},\"count\":{}", messages.len());
                 self.acknowledge(context, of, publish, seq, after, more.as_bytes());
                 Ok(())
             }

@@ -282,11 +282,11 @@ impl Writer<'_> {
         match self.store_one(context, of, publish) {
             Ok((Admitted { seq, after, duplicate: true, .. }, _)) => {
                 self.publishing.refusal = Some(DUPLICATE.into());
-                self.acknowledge(context, of, publish, seq, after, b",\"duplicate\": true}");
+                self.acknowledge(context, of, publish, seq, after, b",\"duplicate\": true");
             }
-            Ok((Admitted { seq, after, .. }, None)) => self.acknowledge(context, of, publish, seq, after, b"}"),
+            Ok((Admitted { seq, after, .. }, None)) => self.acknowledge(context, of, publish, seq, after, b""),
             Ok((Admitted { seq, after, .. }, Some(counter))) => {
-                let more = format!(",\"val\":\"{counter}\"}}");
+                let more = format!(",\"val\":\"{counter}\"");
                 self.acknowledge(context, of, publish, seq, after, more.as_bytes());
             }
             Err(Objection::Later) => return Err(Undecided),
@@ -356,7 +356,7 @@ impl Writer<'_> {
         Ok((admitted, value))
     }
 
-    /// Tells a publisher the number of its message when that is flushed. `more` ends the answer.
+    /// Tells a publisher the number of its message when that is flushed. `more` has further members of the answer.
     #[inline]
     fn acknowledge(
         &mut self,
@@ -381,12 +381,12 @@ impl Writer<'_> {
         answer.extend_from_slice(more);
         if publish.is_dead_letter {
             // For the backup, which has to tell the stream from others of its name.
-            answer.pop();
             answer.extend_from_slice(format!(",\"created\":{}}}", entry.created).as_bytes());
             // No client can bring about a message with this purpose, whatever reply subject it names.
             let letter = Letter::request(publish.account, publish.reply);
             return self.agenda.answers.push_message(context, of, after, &letter, b"", answer);
         }
+        answer.push(b'}');
         self.agenda.answers.push_ack(context, of, after, publish.account, publish.reply, answer);
     }
 
