@@ -117,6 +117,24 @@ fn a_worker_that_is_younger_than_the_earlier_point_begins_again() {
 }
 
 #[test]
+fn a_worker_that_was_made_again_begins_where_its_namesake_was() {
+    let archive = Archive::directory();
+    let (mut origin, _) = Origin::with_jobs(&archive, &json!({}));
+    origin.add_worker();
+    assert_eq!(fetch(&mut origin.api, "JOBS", "worker", true), 1);
+    back_up(&origin.server);
+    let earlier = archive.objects("points");
+    origin.fail_next(1);
+    origin.api.expect("CONSUMER.DELETE.JOBS.worker", &Value::Null);
+    origin.api.create_consumer("JOBS", "worker", &json!({"deliver_policy": "new"}));
+    origin.api.store("JOBS", 1);
+    assert_eq!(fetch(&mut origin.api, "JOBS", "worker", true), 3);
+    back_up(&origin.server);
+    archive.drop_later_points("FAILED", &earlier);
+    assert_eq!(fetch(&mut archive.restored("").api, "JOBS", "worker", true), 2);
+}
+
+#[test]
 fn a_queue_without_room_for_them_is_left_to_the_operator() {
     let archive = Archive::directory();
     let (mut origin, earlier) = Origin::with_jobs(&archive, &json!({"retention": "workqueue", "max_msgs": 2}));

@@ -104,3 +104,14 @@ fn mosquitto_logs_in_by_its_certificate() {
     mosquitto("mosquitto_pub", server.mqtt_addr(), &format!("{secured} -q 1 -r -m kept"));
     assert_eq!(mosquitto("mosquitto_sub", server.mqtt_addr(), &format!("{secured} -C 1 -W 20")).trim(), "kept");
 }
+
+#[test]
+fn a_listener_in_clear_beside_one_with_tls_is_warned_of() {
+    let authority = Authority::new();
+    let [cert, key] = ["server.pem", "server-key.pem"].map(|name| authority.file(name));
+    let tls = format!("tls {{ cert_file: {cert:?}, key_file: {key:?} }}");
+    let (_config, server) = start_with("", &tls);
+    server.await_stderr("MQTT: the listener has no TLS");
+    let (_config, server) = start_with(&tls, &tls);
+    assert!(!server.stderr().contains("has no TLS"));
+}
