@@ -70,6 +70,11 @@ fn a_store_comes_back_from_its_backup() {
 }
 
 #[test]
+fn a_stream_outgrows_its_server() {
+    run(include_str!("../../../src/cli/manual/tiering.md"));
+}
+
+#[test]
 fn a_secured_cluster_replicates_a_stream() {
     require::program("openssl");
     run(include_str!("../../../src/cli/manual/securing.md"));
