@@ -53,6 +53,11 @@ pub(crate) struct Catalog {
 }
 
 impl Found {
+    /// What a stream has in common with those that were restored from it.
+    pub(crate) fn lineage(&self) -> (Protocol, &str, &str, Time) {
+        (self.folder.source.protocol, &self.point.account, &self.point.name, self.point.created)
+    }
+
     /// The time of an earlier point with changes that this one lacks, unless that has expired.
     pub(crate) fn before_loss(&self) -> Option<Time> {
         self.point.before_loss.filter(|time| *time >= self.first_time)
@@ -84,9 +89,9 @@ impl Catalog {
             all.unreadable.extend(part.unreadable);
             all.unfinished += part.unfinished;
         }
-        // Servers that were filled by a restore have streams that are older than their source.
-        let sources = HashSet::<_>::from_iter(all.streams.iter().map(|it| &it.folder.source));
-        all.too_late.retain(|it| sources.is_empty() || sources.contains(&it.folder.source));
+        // A stream that was restored is older than its folder, and its earlier points are in another one.
+        let found = HashSet::<_>::from_iter(all.streams.iter().map(Found::lineage));
+        all.too_late.retain(|it| !found.contains(&it.lineage()));
         all.streams.sort_by_cached_key(|it| {
             (it.folder.source.clone(), it.point.account.clone(), it.point.name.clone(), it.time)
         });

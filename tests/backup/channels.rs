@@ -1,9 +1,12 @@
 //! Channels of NATS Streaming.
 
+use serde_json::json;
+
 use super::{Archive, SYSTEM, back_up};
 use crate::streaming::stan::{Stan, await_pending, sequences, streaming, streaming_on_files, texts};
 use crate::streaming::wire::Start;
 use crate::support::config::Config;
+use crate::support::js_api::JsApi;
 
 #[test]
 fn a_channel_comes_back_with_its_numbers_and_its_durable_subscription() {
@@ -32,4 +35,18 @@ fn a_channel_comes_back_with_its_numbers_and_its_durable_subscription() {
     assert_eq!(sequences(&all), [3, 5, 6]);
     assert_eq!(texts(&all), ["m3", "m5", "m6"]);
     assert_eq!(all[0].timestamp, former[1].timestamp);
+}
+
+#[test]
+fn a_channel_without_a_point_that_early_is_named_beside_a_stream_with_one() {
+    let archive = Archive::directory();
+    let config = Config::new(&format!("jetstream {{ store_dir: store }}\n{SYSTEM}{}", archive.block("")));
+    let origin = streaming_on_files(2).args(&["-c", config.path()]).start();
+    JsApi::new(origin.requester()).create_stream("S", &json!({}));
+    back_up(&origin);
+    Stan::connect(&origin, "c").publish_numbers("orders", [1]);
+    let time = jiff::Timestamp::now();
+    back_up(&origin);
+    let said = archive.run(&format!("restore --store_dir {} --at {time}", config.dir.path().join("new").display()), 1);
+    assert!(said.contains("S: restored") && said.contains("channel orders: it has no point before"), "{said}");
 }

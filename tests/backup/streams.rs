@@ -132,6 +132,27 @@ fn a_deleted_stream_is_restored_by_its_name_and_goes_after_the_retention() {
 }
 
 #[test]
+fn a_stream_can_go_back_in_time_twice() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({}));
+    let times = [1, 2].map(|messages| {
+        origin.api.store("S", 1);
+        back_up(&origin.server);
+        (jiff::Timestamp::now(), messages)
+    });
+    for (time, messages) in times.into_iter().rev() {
+        origin.api.expect("STREAM.DELETE.S", &Value::Null);
+        back_up(&origin.server);
+        archive.run(&format!("restore --server {} --at {time}", origin.server.url()), 0);
+        assert_eq!(origin.api.messages("S"), messages);
+        back_up(&origin.server);
+    }
+    wait_until("two are marked", TIMEOUT, || archive.list().iter().filter(|it| it["deleted"] == true).count() == 2);
+    assert!(!archive.run(&format!("restore --server {}", origin.server.url()), 0).contains("left out"));
+}
+
+#[test]
 fn accounts_stay_apart_and_two_stores_share_an_archive() {
     const ACCOUNTS: &str = "jetstream { store_dir: store }\nno_auth_user: A\nsystem_account: SYS\naccounts {
         A { jetstream: enabled, users: [{user: A, password: x}] }

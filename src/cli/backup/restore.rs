@@ -50,6 +50,7 @@ async fn into_server(login: &Login, archive: &Rc<Archive>, mut choice: Choice, s
     }
     let catalog = Catalog::read(archive, &choice).await?;
     let chosen = choose(&catalog, &choice)?;
+    tell_left_out(&catalog, &chosen);
     let progress = Progress::new(&catalog, chosen.iter().copied());
     streams::restore_all(&client, archive, &chosen, shape, &progress).await;
     progress.end()
@@ -68,6 +69,7 @@ async fn account_of(client: &Client) -> Result<String> {
 async fn into_store(store: &OfflineStore, archive: &Rc<Archive>, choice: &Choice, shape: Shape) -> Result<()> {
     let catalog = Catalog::read(archive, choice).await?;
     let chosen = choose(&catalog, choice)?;
+    tell_left_out(&catalog, &chosen);
     let progress = Progress::new(&catalog, chosen.iter().copied());
     let (streams, channels): (Vec<_>, Vec<_>) =
         chosen.into_iter().partition(|it| it.folder.source.protocol == Protocol::JetStream);
@@ -111,10 +113,15 @@ fn choose<'a>(catalog: &'a Catalog, choice: &Choice) -> Result<Vec<&'a Found>> {
         let of_account = choice.account.as_ref().map(|name| format!(" of account {name}")).unwrap_or_default();
         return Err(format!("the archive has no such stream{of_account} (see leat backup list)").into());
     }
-    // A stream that a restored volume lacks counts as deleted too.
-    let deleted = catalog.streams.iter().filter(|it| it.is_deleted && choice.name.is_none()).count();
-    if deleted > 0 {
-        let _ = writeln!(io::stdout(), "left out: {} (see leat backup list)", count(deleted as u64, "deleted stream"));
-    }
     Ok(by_name.into_values().collect())
+}
+
+/// A stream that a restored volume lacks counts as deleted too, so the operator has to hear of them.
+fn tell_left_out(catalog: &Catalog, chosen: &[&Found]) {
+    let mut left_out = BTreeSet::from_iter(catalog.streams.iter().filter(|it| it.is_deleted).map(Found::lineage));
+    chosen.iter().for_each(|found| _ = left_out.remove(&found.lineage()));
+    if !left_out.is_empty() {
+        let streams = count(left_out.len() as u64, "deleted stream");
+        let _ = writeln!(io::stdout(), "left out: {streams} (see leat backup list)");
+    }
 }
