@@ -208,6 +208,35 @@ fn a_restore_that_is_larger_than_the_store_waits_for_the_archive() {
 }
 
 #[test]
+fn a_restore_that_waits_for_room_outlasts_a_rolling_restart() {
+    let (backup, archive) = (Archive::directory(), Archive::directory());
+    let mut origin = Origin::start(&backup, "");
+    origin.create("S", &json!({}));
+    origin.grow(400);
+    back_up(&origin.server);
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| {
+        settings.top += &block(&archive, "1h").replace("interval: 100ms", "interval: 1h");
+        settings.jetstream = Some("max_file_store: 3MB".to_owned());
+    });
+    let (line, mut watcher) =
+        (format!("restore --server {} --account $G --replicas 3", cluster[0].url()), cluster[0].client());
+    watcher.subscribe("$JS.SNAPSHOT.RESTORE.>", "1");
+    std::thread::scope(|scope| {
+        scope.spawn(|| backup.run(&line, 0));
+        // No probe is longer.
+        while watcher.next_msg().payload.len() > 10 {}
+        drop(watcher);
+        for number in [2, 1, 0] {
+            cluster.stop(number, libc::SIGTERM);
+            let settings = cluster.settings(number);
+            settings.top = settings.top.replace("interval: 1h", "interval: 100ms");
+            cluster.restart(number);
+        }
+    });
+    assert_eq!(cluster.caller(0).expect("STREAM.INFO.S", &Value::Null)["state"]["messages"], 400);
+}
+
+#[test]
 fn without_the_archive_publishers_go_on_and_readers_wait() {
     let archive = Archive::directory();
     let mut origin = Origin::tiered(&archive, &json!({"max_msgs": 100}));

@@ -20,12 +20,15 @@ use crate::cli::remote::error::{Result, retry};
 use crate::cli::remote::restore::Restore;
 use crate::jetstream::add_reply;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
+use crate::jetstream::api::errors::CANCELLED;
 use crate::jetstream::api::time::WireTime;
 use crate::storage::log::Message;
 use crate::storage::shared::Item;
 use crate::wire::s2;
 
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
+/// The end cannot be probed. If it only takes longer, the next attempt waits for the name, and finds the stream.
+const END_TIMEOUT: Duration = Duration::from_secs(15);
 /// The server gives a restore up after five seconds without a chunk.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// How often a stream is sent if a link or a server fails under it.
@@ -109,7 +112,7 @@ async fn restore(
         let shipment = Shipment { found: sent, last_seq, setback, replicas, has_consumers };
         match shipment.deliver(restore, archive, progress).await {
             Ok(()) => break (sent, remark.clone()),
-            Err(error) if error.is_transient() && attempt < ATTEMPTS_MAX => {
+            Err(error) if (error.is_transient() || error.text.ends_with(CANCELLED)) && attempt < ATTEMPTS_MAX => {
                 progress.warn(&format!("{}: it is sent again: {error}", title(found)));
                 attempt += 1;
             }
@@ -151,7 +154,7 @@ impl Shipment<'_> {
             progress.bar.inc(bytes);
         };
         let outcome = match self.send(&mut restore, archive, count).await {
-            Ok(()) => restore.end(CHUNK_TIMEOUT).await,
+            Ok(()) => restore.end(END_TIMEOUT).await,
             Err(error) => {
                 restore.cancel().await;
                 Err(error)

@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
+/// Why a [restore](ApiError::restore) fails whose data is not at fault: its client was silent, or its server leads no longer.
+pub(crate) const CANCELLED: &str = "it was cancelled";
+
 /// An error as an answer carries it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -11,7 +11,7 @@ use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::errors::{self, ApiError, CANCELLED};
 use crate::jetstream::catalog::{self, Creation};
 use crate::jetstream::cluster::HomeReport;
 use crate::jetstream::home::answers::Answers;
@@ -335,5 +335,4 @@ impl Restore {
     }
 }
 
-const CANCELLED: &str = "it was cancelled";
 const UNDER_WAY: &str = "the caller has found the restore";
