@@ -123,6 +123,22 @@ fn a_restore_over_a_slow_link_begins_again_when_the_server_has_restarted() {
 }
 
 #[test]
+fn a_restore_sends_more_at_a_time_also_to_a_distant_server() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({}));
+    origin.fill("S", 3, 100_000);
+    back_up(&origin.server);
+    let (target, network) = (Origin::start_with("jetstream { store_dir: store }"), Network::new());
+    let mut watcher = target.server.client();
+    watcher.subscribe("$JS.SNAPSHOT.RESTORE.>", "1");
+    network.set([Flow::Late; 2]);
+    let port = network.proxy(0, target.server.addr().port());
+    archive.run(&format!("restore --account $G --server 127.0.0.1:{port}"), 0);
+    assert!(watcher.messages_to_fence().iter().any(|chunk| chunk.payload.len() > 16 << 10));
+}
+
+#[test]
 fn an_encrypted_store_gives_encrypted_objects() {
     let mut archive = Archive::directory();
     let text = |keys: &str| format!("jetstream {{ store_dir: store, {keys} }}\n{SYSTEM}{}", archive.block(""));

@@ -64,6 +64,7 @@ struct Shared {
     requests: Waiting<oneshot::Sender<Result<OwnedMessage>>>,
     subscriptions: Waiting<mpsc::UnboundedSender<(OwnedMessage, OwnedSemaphorePermit)>>,
     pings: RefCell<VecDeque<oneshot::Sender<()>>>,
+    shortest_round_trip: Cell<Duration>,
     /// The last error of the server that was not about a request.
     complaint: RefCell<Option<String>>,
     /// Why there is no connection.
@@ -84,6 +85,7 @@ impl Client {
             requests: RefCell::default(),
             subscriptions: RefCell::default(),
             pings: RefCell::default(),
+            shortest_round_trip: Cell::new(PONG_TIMEOUT),
             complaint: RefCell::default(),
             outage: RefCell::default(),
         }));
@@ -98,6 +100,11 @@ impl Client {
 
     pub(crate) fn info(&self) -> &ServerInfo {
         &self.0.info
+    }
+
+    /// Of all PINGs. The first one has the connection to itself.
+    pub(crate) fn shortest_round_trip(&self) -> Duration {
+        self.0.shortest_round_trip.get()
     }
 
     /// A subject that nobody else uses, also with more tokens after it.
@@ -186,13 +193,16 @@ impl Client {
     }
 
     async fn ping(&self) -> Result<()> {
+        let begun = Instant::now();
         let pong = timeout(PONG_TIMEOUT, async {
             let (room, (sender, pong)) = (self.0.output.reserve().await.ok()?, oneshot::channel());
             self.0.pings.borrow_mut().push_back(sender);
             room.send(b"PING\r\n".to_vec());
             pong.await.ok()
         });
-        pong.await.ok().flatten().ok_or_else(|| self.silence("PING"))
+        pong.await.ok().flatten().ok_or_else(|| self.silence("PING"))?;
+        self.0.shortest_round_trip.update(|shortest| shortest.min(begun.elapsed()));
+        Ok(())
     }
 
     async fn send(&self, command: Vec<u8>) {

@@ -20,8 +20,9 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 const WINDOW_BYTES_MAX: usize = 2 << 20;
 /// What a shorter chunk counts as. The server takes only so many of them.
 const COUNTED_BYTES_MIN: usize = 1 << 10;
-/// The window shrinks if an answer takes longer. Restores share a connection, and Leat gives up one that is silent for five seconds.
-const QUICK_ANSWER: Duration = Duration::from_millis(500);
+/// The window shrinks if an answer takes so much longer than a PING on the idle link. Restores share a connection, and Leat gives up
+/// one that is silent for five seconds.
+const DELAY_MAX: Duration = Duration::from_millis(500);
 /// A server of a cluster can end without a word to the client. While an answer is overdue, a probe finds that out so often.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The error code of a restore whose name is taken.
@@ -129,7 +130,7 @@ impl<'a> Restore<'a> {
             self.unanswered.pop_front();
             (self.unanswered_bytes, self.answered_at) = (self.unanswered_bytes - bytes, Instant::now());
             let answer = answer.map_err(|error| self.explain(error))?.payload;
-            let is_quick = sent_at.elapsed() < QUICK_ANSWER;
+            let is_quick = sent_at.elapsed() < self.target.shortest_round_trip() + DELAY_MAX;
             self.window_bytes =
                 if is_quick { WINDOW_BYTES_MAX.min(self.window_bytes + bytes) } else { self.window_bytes / 2 };
             if !answer.is_empty() {
