@@ -53,9 +53,9 @@ pub(crate) struct Catalog {
 }
 
 impl Found {
-    /// What a stream has in common with those that were restored from it.
-    pub(crate) fn lineage(&self) -> (Protocol, &str, &str, Time) {
-        (self.folder.source.protocol, &self.point.account, &self.point.name, self.point.created)
+    /// Streams of several sources may share it, and so may those that have followed each other.
+    pub(crate) fn full_name(&self) -> (Protocol, &str, &str) {
+        (self.folder.source.protocol, &self.point.account, &self.point.name)
     }
 
     /// The time of an earlier point with changes that this one lacks, unless that has expired.
@@ -89,9 +89,9 @@ impl Catalog {
             all.unreadable.extend(part.unreadable);
             all.unfinished += part.unfinished;
         }
-        // A stream that was restored is older than its folder, and its earlier points are in another one.
-        let found = HashSet::<_>::from_iter(all.streams.iter().map(Found::lineage));
-        all.too_late.retain(|it| !found.contains(&it.lineage()));
+        // A namesake with an earlier point is not what the stream was at that time.
+        let late = HashSet::<_>::from_iter(all.too_late.iter().map(Found::full_name));
+        all.streams.retain(|it| !late.contains(&it.full_name()));
         all.streams.sort_by_cached_key(|it| {
             (it.folder.source.clone(), it.point.account.clone(), it.point.name.clone(), it.time)
         });
@@ -106,7 +106,8 @@ impl Catalog {
             let earlier = &names[..names.partition_point(|name| at.is_none_or(|at| name.time <= at))];
             let is_deleted = earlier.last().is_some_and(|name| name.kind == PointKind::Deleted);
             let is_complete = |name: &&PointName| name.kind == PointKind::Complete;
-            let Some(&name) = earlier.iter().rfind(is_complete).or(names.first().filter(is_complete)) else {
+            let later = names.first().filter(|name| earlier.is_empty() && name.kind != PointKind::Deleted);
+            let Some(&name) = earlier.iter().rfind(is_complete).or(later) else {
                 return Ok(Self { unfinished: usize::from(!earlier.is_empty() && !is_deleted), ..Self::default() });
             };
             match read_point(archive, &folder, name).await {
@@ -117,11 +118,11 @@ impl Catalog {
             }
         };
         let times = Vec::from_iter(names.iter().filter(|it| it.kind == PointKind::Complete).map(|it| it.time));
-        let found =
-            Found { folder, time: name.time, point, live, first_time: times[0], points: times.len(), is_deleted };
+        let (first_time, begun) = (*times.first().unwrap_or(&name.time), point.restored.unwrap_or(point.created));
+        let found = Found { folder, time: name.time, point, live, first_time, points: times.len(), is_deleted };
         Ok(match at.filter(|at| *at < found.time) {
             None => Self { streams: vec![found], ..Self::default() },
-            Some(at) if found.point.created <= at => Self { too_late: vec![found], ..Self::default() },
+            Some(at) if begun <= at => Self { too_late: vec![found], ..Self::default() },
             Some(_) => Self::default(),
         })
     }

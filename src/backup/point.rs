@@ -55,6 +55,9 @@ pub(crate) struct Point {
     /// The time of the last point with changes that the stream has lost since, as by a new disk or a restored volume.
     #[prost(int64, optional, tag = 13)]
     pub(super) before_loss: Option<Time>,
+    /// When a restore has made the stream. What it was before that is in another folder.
+    #[prost(int64, optional, tag = 14)]
+    pub(super) restored: Option<Time>,
 }
 
 /// One in the folder `data`.

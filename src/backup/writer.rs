@@ -157,6 +157,7 @@ impl Chain {
             account: stream.identity.account.clone(),
             name: stream.identity.name.clone(),
             created: description.created,
+            restored: description.restored,
             config: description.config,
             positions: description.positions,
             live: live.encode(),

@@ -146,7 +146,10 @@ fn a_stream_can_go_back_in_time_twice() {
         back_up(&origin.server);
         archive.run(&format!("restore --server {} --at {time}", origin.server.url()), 0);
         assert_eq!(origin.api.messages("S"), messages);
+        let before_its_point = jiff::Timestamp::now();
         back_up(&origin.server);
+        let said = archive.run(&format!("restore --server {} --at {before_its_point}", origin.server.url()), 1);
+        assert!(said.contains("S: it has no point before") && !said.contains("left"), "{said}");
     }
     wait_until("two are marked", TIMEOUT, || archive.list().iter().filter(|it| it["deleted"] == true).count() == 2);
     assert!(!archive.run(&format!("restore --server {}", origin.server.url()), 0).contains("left out"));

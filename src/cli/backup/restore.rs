@@ -118,8 +118,10 @@ fn choose<'a>(catalog: &'a Catalog, choice: &Choice) -> Result<Vec<&'a Found>> {
 
 /// A stream that a restored volume lacks counts as deleted too, so the operator has to hear of them.
 fn tell_left_out(catalog: &Catalog, chosen: &[&Found]) {
-    let mut left_out = BTreeSet::from_iter(catalog.streams.iter().filter(|it| it.is_deleted).map(Found::lineage));
-    chosen.iter().for_each(|found| _ = left_out.remove(&found.lineage()));
+    // One that was restored from a deleted one has its time of creation.
+    let deleted = catalog.streams.iter().filter(|it| it.is_deleted);
+    let mut left_out = BTreeSet::from_iter(deleted.map(|it| (it.full_name(), it.point.created)));
+    chosen.iter().for_each(|it| _ = left_out.remove(&(it.full_name(), it.point.created)));
     if !left_out.is_empty() {
         let streams = count(left_out.len() as u64, "deleted stream");
         let _ = writeln!(io::stdout(), "left out: {streams} (see leat backup list)");

@@ -41,6 +41,7 @@ impl Home {
         const PLAIN: &str = "plain strings and numbers always serialise";
         Some(Description {
             created: entry.shown_created(),
+            restored: entry.recorded.restored,
             config: serde_json::to_vec(&self.archived_config(context, of)).expect(PLAIN),
             positions: serde_json::to_vec(&positions).expect(PLAIN),
             items: Box::new(consumers.chain(records.flatten())),

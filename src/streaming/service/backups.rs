@@ -31,6 +31,7 @@ impl Streaming {
         });
         Some(Description {
             created: created_at(meta),
+            restored: None,
             config: Vec::new(),
             positions: Vec::new(),
             items: Box::new(items),
