@@ -218,10 +218,12 @@ async fn run(shards: Arc<dyn Shards>, shared: Arc<Shared>, mut settings: watch::
             }
         };
         tokio::select! {
-            () = work => {}
+            // Work that fails because the server ends is no failure of the archive.
+            biased;
             changed = settings.changed() => if changed.is_err() {
                 return;
-            }
+            },
+            () = work => {}
         }
     }
 }

@@ -409,6 +409,8 @@ impl Running {
         // While the clients here can still hear it.
         self.system.announce(Announcement::Shutdown);
         self.server.drain(DRAIN_TIME);
+        // Clients may have read from the archive until now.
+        self.archivers.tiering.stop();
         drop(self.ports_file.take());
         if let Some(monitor) = self.monitor.take() {
             monitor.stop();
