@@ -20,7 +20,6 @@ use crate::cli::remote::error::{Result, retry};
 use crate::cli::remote::restore::Restore;
 use crate::jetstream::add_reply;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
-use crate::jetstream::api::errors::CANCELLED;
 use crate::jetstream::api::time::WireTime;
 use crate::storage::log::Message;
 use crate::storage::shared::Item;
@@ -96,29 +95,31 @@ async fn restore(
     let setback = setbacks.of(archive, found).await;
     let begin = async |limit| match (client.find_stream(&point.name).await?, &setback) {
         (Some(info), _) => check_existing(&info, found).map(|()| None),
-        (None, Ok(setback)) => Ok(Some((Restore::begin(client, &point.name, &config, limit).await?, setback))),
+        (None, Ok(_)) => Restore::begin(client, &point.name, &config, limit).await.map(Some),
         (None, Err(error)) => Err(error.clone()),
     };
-    let (last_seq, has_consumers, mut attempt) = (ties.last_seq(found), !shape.drops_consumers, 1);
-    let (sent, mut remark) = loop {
-        let Some((restore, (setback, remark))) = retry(&begin).await? else {
-            progress.bar.inc(Contents::bytes(found));
-            return Ok(left_alone(found, setbacks));
-        };
-        let (setback, sent) = (setback.as_ref(), setback.as_ref().and_then(|it| it.found).unwrap_or(found));
-        if attempt == 1 {
-            progress.bar.inc_length(Contents::bytes(sent).saturating_sub(Contents::bytes(found)));
-        }
-        let shipment = Shipment { found: sent, last_seq, setback, replicas, has_consumers };
-        match shipment.deliver(restore, archive, progress).await {
-            Ok(()) => break (sent, remark.clone()),
-            Err(error) if (error.is_transient() || error.text.ends_with(CANCELLED)) && attempt < ATTEMPTS_MAX => {
-                progress.warn(&format!("{}: it is sent again: {error}", title(found)));
-                attempt += 1;
-            }
-            Err(error) => return Err(setback.iter().fold(error, |error, setback| setback.explain(error))),
-        }
+    let Some(mut restore) = retry(&begin).await? else {
+        progress.bar.inc(Contents::bytes(found));
+        return Ok(left_alone(found, setbacks));
     };
+    let (setback, remark) = setback.as_ref().map_err(Clone::clone)?;
+    let (setback, mut remark) = (setback.as_ref(), remark.clone());
+    let sent = setback.and_then(|it| it.found).unwrap_or(found);
+    progress.bar.inc_length(Contents::bytes(sent).saturating_sub(Contents::bytes(found)));
+    let (last_seq, has_consumers, mut attempt) = (ties.last_seq(found), !shape.drops_consumers, 1);
+    let shipment = Shipment { found: sent, last_seq, setback, replicas, has_consumers };
+    while let Err(error) = shipment.deliver(restore, archive, progress).await {
+        if !error.is_transient() || attempt == ATTEMPTS_MAX {
+            return Err(setback.iter().fold(error, |error, setback| setback.explain(error)));
+        }
+        let Some(next) = retry(&begin).await? else {
+            // Only the answer was lost or late.
+            progress.bar.inc(Contents::bytes(sent));
+            break;
+        };
+        progress.warn(&format!("{}: it is sent again: {error}", title(found)));
+        (restore, attempt) = (next, attempt + 1);
+    }
     if let Some(takers) = Some(ties.absent(found)).filter(|takers| !takers.is_empty()) {
         remark += &format!("; it has given messages to {}, which is not restored with it", list(&takers));
     }

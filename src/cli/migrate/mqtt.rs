@@ -113,7 +113,8 @@ impl Migration<'_> {
         match restore.end(CHUNK_TIMEOUT).await {
             Ok(()) => {}
             Err(error)
-                if matches!(error.cause, Cause::Refused(_)) && self.target.find_stream(STREAM).await?.is_none() =>
+                if matches!(error.cause, Cause::Refused(_) | Cause::Cancelled)
+                    && self.target.find_stream(STREAM).await?.is_none() =>
             {
                 return Err(self.give_back_mqtt(plan, error).await);
             }

@@ -30,6 +30,8 @@ pub(crate) enum Cause {
     Unavailable,
     /// JetStream has refused with this error code.
     Refused(u16),
+    /// The server has given a restore up, through no fault of its data.
+    Cancelled,
     Other,
 }
 
@@ -40,7 +42,7 @@ impl Error {
 
     /// Whether another attempt may succeed.
     pub(crate) fn is_transient(&self) -> bool {
-        matches!(self.cause, Cause::NoResponders | Cause::Unavailable)
+        matches!(self.cause, Cause::NoResponders | Cause::Unavailable | Cause::Cancelled)
     }
 
     /// The same with what it is about in front.

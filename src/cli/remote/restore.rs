@@ -10,11 +10,12 @@ use tokio::time::{Instant, timeout};
 
 use super::client::{Asked, Client};
 use super::error::{Cause, Error, Result};
-use crate::jetstream::api::errors::STREAM_NAME_IN_USE;
+use crate::jetstream::api::errors::{CANCELLED, STREAM_NAME_IN_USE};
 use crate::wire::client::OwnedMessage;
 use crate::wire::s2;
 
-const FIRST_CHUNK_BYTES: usize = 16 << 10;
+/// The first chunks of four restores pass a link of 32 kbit/s before Leat gives the last one up.
+const FIRST_WINDOW_BYTES: usize = 4 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// What is sent ahead of the answers, so that a distant server need not wait for the next chunk.
 const WINDOW_BYTES_MAX: usize = 2 << 20;
@@ -67,7 +68,8 @@ impl<'a> Restore<'a> {
             }
             outcome => {
                 let (subject, unanswered, answered_at) = (outcome?.deliver_subject, VecDeque::new(), Instant::now());
-                Ok(Self { target, call, subject, unanswered, unanswered_bytes: 0, window_bytes: 0, answered_at })
+                let window_bytes = FIRST_WINDOW_BYTES;
+                Ok(Self { target, call, subject, unanswered, unanswered_bytes: 0, window_bytes, answered_at })
             }
         }
     }
@@ -75,7 +77,7 @@ impl<'a> Restore<'a> {
     /// A failure may be that of earlier bytes.
     pub(crate) async fn send(&mut self, mut rest: &[u8], limit: Duration) -> Result<()> {
         while !rest.is_empty() {
-            let length = self.window_bytes.max(FIRST_CHUNK_BYTES).min(chunk_bytes(self.target)).min(rest.len());
+            let length = self.window_bytes.max(COUNTED_BYTES_MIN).min(chunk_bytes(self.target)).min(rest.len());
             let bytes = length.max(COUNTED_BYTES_MIN);
             let has_room = self.await_answers(self.window_bytes.saturating_sub(bytes), limit).await?;
             // Within a frame, the only probe that does no harm is the next byte.
@@ -149,7 +151,11 @@ impl<'a> Restore<'a> {
     }
 
     fn check(&self, answer: &[u8]) -> Result<()> {
-        self.target.read_answer::<IgnoredAny>(&self.call, answer).map(drop)
+        match self.target.read_answer::<IgnoredAny>(&self.call, answer) {
+            // All failures of a restore have one code.
+            Err(error) if error.text.ends_with(CANCELLED) => Err(Error { cause: Cause::Cancelled, ..error }),
+            outcome => outcome.map(drop),
+        }
     }
 }
 
