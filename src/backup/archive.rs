@@ -192,6 +192,13 @@ impl Archive {
     /// The last parts of the paths of the objects in a folder, and of its folders.
     async fn list(&self, folder: &str) -> Result<[Vec<String>; 2]> {
         let found = self.request("", self.store.list_with_delimiter(Some(&folder.into()))).await?;
+        if matches!(self.location, Location::Directory(_))
+            && found.objects.is_empty()
+            && found.common_prefixes.is_empty()
+        {
+            // The library takes a directory that may be read but not searched for an empty one. Looking for a file in it fails.
+            self.has(&format!("{folder}/any")).await?;
+        }
         let name = |path: &Path| path.filename().map(str::to_owned);
         let objects = found.objects.iter().filter_map(|object| name(&object.location)).collect();
         Ok([objects, found.common_prefixes.iter().filter_map(name).collect()])

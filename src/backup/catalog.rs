@@ -1,11 +1,15 @@
 //! Finds the streams in an archive, each as it was at a time.
+//!
+//! A folder stands for one stream from when its source has made it until its mark. Several folders of a source may have one name, and
+//! they do not always follow each other: a mark comes late, and a restored volume brings a deleted stream back. The name then belongs
+//! to the one without a mark that was seen last, by a point or else by being made. So each point can be chosen by its own time.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 
 use super::archive::Archive;
-use super::names::{Folder, PointKind, PointName, Protocol};
+use super::names::{Folder, POINTS, PointKind, PointName, Protocol, Source};
 use super::point::Point;
 use super::{Error, Result};
 use crate::base::clock::Time;
@@ -14,10 +18,10 @@ use crate::storage::stream::Live;
 /// Folders or points that are looked into at once.
 pub(super) const REQUESTS_MAX: usize = 32;
 
-/// Which streams are wanted. What is `None` may be any.
+/// Which streams are wanted. What is `None` or empty may be any.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Choice {
-    pub(crate) source: Option<String>,
+    pub(crate) sources: Vec<String>,
     /// Channels have none.
     pub(crate) account: Option<String>,
     pub(crate) name: Option<String>,
@@ -32,100 +36,135 @@ pub(crate) struct Found {
     pub(crate) time: Time,
     pub(crate) point: Point,
     pub(crate) live: Live,
-    /// That of its first point, and how many it has.
+    /// That of its first complete point, and how many of those it has.
     pub(crate) first_time: Time,
     pub(crate) points: usize,
-    /// It was gone at the chosen time.
-    pub(crate) is_deleted: bool,
+    pub(crate) standing: Standing,
+    /// The last time up to the chosen one at which it is known to have been there.
+    pub(super) seen_at: Time,
+}
+
+/// That of a stream at the chosen time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Present,
+    Deleted,
+    /// It was there, and has no complete point that early. The point that was found only tells which stream it is.
+    Uncovered,
 }
 
 /// What an archive has of a choice.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    /// By source, account, name and time.
-    pub(crate) streams: Vec<Found>,
-    /// Why a point cannot be read. It may be of a stream that was chosen.
-    pub(crate) unreadable: Vec<Error>,
-    /// The earliest points of streams that were there at the chosen time, and have none that early.
-    pub(crate) too_late: Vec<Found>,
-    /// Streams whose first backup is not complete yet, which may be among the chosen ones too.
-    pub(crate) unfinished: usize,
+    /// By source, account and name. Of namesakes, the one to which the name belongs is the last.
+    found: Vec<Found>,
+    /// Why a folder cannot be read. It may be of a stream that was chosen.
+    pub(crate) unreadable: Vec<(Source, Error)>,
+    /// Those that only [`Choice::sources`] has kept out.
+    pub(crate) other_sources: Vec<Source>,
 }
 
 impl Found {
-    /// Streams of several sources may share it, and so may those that have followed each other.
-    pub(crate) fn full_name(&self) -> (Protocol, &str, &str) {
-        (self.folder.source.protocol, &self.point.account, &self.point.name)
+    fn full_name(&self) -> (&Source, &str, &str) {
+        (&self.folder.source, &self.point.account, &self.point.name)
     }
 
     /// The time of an earlier point with changes that this one lacks, unless that has expired.
     pub(crate) fn before_loss(&self) -> Option<Time> {
         self.point.before_loss.filter(|time| *time >= self.first_time)
     }
+
+    /// Starts again if a point has expired or was replaced meanwhile.
+    async fn read(archive: &Archive, folder: &Folder, at: Time) -> Result<Option<Self>> {
+        let mut missed = None;
+        loop {
+            match Self::read_once(archive, folder, at).await {
+                Err(Error::Missing(path)) if missed.as_ref() != Some(&path) => missed = Some(path),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// `None` if it was not made yet, or was gone and has left nothing to restore.
+    async fn read_once(archive: &Archive, folder: &Folder, at: Time) -> Result<Option<Self>> {
+        let mut names = archive.points(folder).await?;
+        if names.is_empty() && !archive.data_names(folder).await?.is_empty() {
+            return Err(Error::Missing(format!("{folder}/{POINTS}")));
+        }
+        let is_deleted = names.iter().rfind(|name| name.time <= at).is_some_and(|name| name.kind == PointKind::Deleted);
+        names.retain(|name| name.kind != PointKind::Deleted);
+        let (earlier, later) = names.split_at(names.partition_point(|name| name.time <= at));
+        let is_complete = |name: &&PointName| name.kind == PointKind::Complete;
+        let (standing, name) = match (earlier.iter().rfind(is_complete), is_deleted) {
+            (name, true) => (Standing::Deleted, name),
+            (name @ Some(_), false) => (Standing::Present, name),
+            (None, false) => (Standing::Uncovered, earlier.last().or(later.first())),
+        };
+        let Some(&name) = name else { return Ok(None) };
+        let (point, live) = read_point(archive, folder, name).await?;
+        let seen_at = earlier.last().map_or(point.made_at(), |name| name.time);
+        let first_time = names.iter().find(is_complete).unwrap_or(&name).time;
+        let (folder, time, points) = (folder.clone(), name.time, names.iter().filter(is_complete).count());
+        Ok((seen_at <= at).then_some(Self { folder, time, point, live, first_time, points, standing, seen_at }))
+    }
 }
 
 impl Catalog {
     pub(crate) async fn read(archive: &Archive, choice: &Choice) -> Result<Self> {
-        let mut folders = Vec::new();
-        for source in archive.sources().await? {
-            if choice.source.as_ref().is_none_or(|name| *name == source.to_string())
-                && (choice.account.is_none() || source.protocol == Protocol::JetStream)
-            {
+        let (mut all, mut folders, sources) = (Self::default(), Vec::new(), archive.sources().await?);
+        if let Some(name) = choice.sources.iter().find(|name| sources.iter().all(|it| it.to_string() != **name)) {
+            return Err(Error::Missing(format!("the source {name}")));
+        }
+        for source in sources.into_iter().filter(|it| choice.account.is_none() || it.protocol == Protocol::JetStream) {
+            if choice.sources.is_empty() || choice.sources.contains(&source.to_string()) {
                 folders.extend(archive.folders(&source).await?);
+            } else {
+                all.other_sources.push(source);
             }
         }
         if let Some((account, name)) = choice.account.as_ref().zip(choice.name.as_ref()) {
             folders.retain(|folder| folder.is_of(account, name));
         }
-        let parts = stream::iter(folders).map(|folder| Self::of_folder(archive, folder, choice.at));
-        let (mut parts, mut all) = (parts.buffer_unordered(REQUESTS_MAX), Self::default());
+        let read = async |folder| (Found::read(archive, &folder, choice.at.unwrap_or(Time::MAX)).await, folder);
+        let mut outcomes = stream::iter(folders).map(read).buffer_unordered(REQUESTS_MAX);
         let is_chosen = |found: &Found| {
             choice.account.as_ref().is_none_or(|account| *account == found.point.account)
                 && choice.name.as_ref().is_none_or(|name| *name == found.point.name)
         };
-        while let Some(part) = parts.try_next().await? {
-            all.streams.extend(part.streams.into_iter().filter(is_chosen));
-            all.too_late.extend(part.too_late.into_iter().filter(is_chosen));
-            all.unreadable.extend(part.unreadable);
-            all.unfinished += part.unfinished;
+        while let Some((outcome, folder)) = outcomes.next().await {
+            match outcome {
+                Ok(found) => all.found.extend(found.filter(is_chosen)),
+                Err(error @ Error::Failed(_)) => return Err(error),
+                Err(error) => all.unreadable.push((folder.source, error)),
+            }
         }
-        // A namesake with an earlier point is not what the stream was at that time.
-        let late = HashSet::<_>::from_iter(all.too_late.iter().map(Found::full_name));
-        all.streams.retain(|it| !late.contains(&it.full_name()));
-        all.streams.sort_by_cached_key(|it| {
-            (it.folder.source.clone(), it.point.account.clone(), it.point.name.clone(), it.time)
-        });
+        let claim = |found: &Found| (found.standing != Standing::Deleted, found.seen_at);
+        all.found.sort_unstable_by(|one, other| (one.full_name(), claim(one)).cmp(&(other.full_name(), claim(other))));
         Ok(all)
     }
 
-    /// Starts again if the point that it has chosen has expired meanwhile.
-    async fn of_folder(archive: &Archive, folder: Folder, at: Option<Time>) -> Result<Self> {
-        let mut missed = None;
-        let (names, name, is_deleted, (point, live)) = loop {
-            let names = archive.points(&folder).await?;
-            let earlier = &names[..names.partition_point(|name| at.is_none_or(|at| name.time <= at))];
-            let is_deleted = earlier.last().is_some_and(|name| name.kind == PointKind::Deleted);
-            let is_complete = |name: &&PointName| name.kind == PointKind::Complete;
-            let later = names.first().filter(|name| earlier.is_empty() && name.kind != PointKind::Deleted);
-            let Some(&name) = earlier.iter().rfind(is_complete).or(later) else {
-                return Ok(Self { unfinished: usize::from(!earlier.is_empty() && !is_deleted), ..Self::default() });
-            };
-            match read_point(archive, &folder, name).await {
-                Ok(read) => break (names, name, is_deleted, read),
-                Err(Error::Missing(_)) if missed.replace(name) != Some(name) => {}
-                Err(error @ Error::Failed(_)) => return Err(error),
-                Err(error) => return Ok(Self { unreadable: vec![error], ..Self::default() }),
-            }
-        };
-        let times = Vec::from_iter(names.iter().filter(|it| it.kind == PointKind::Complete).map(|it| it.time));
-        let (first_time, begun) = (*times.first().unwrap_or(&name.time), point.restored.unwrap_or(point.created));
-        let found = Found { folder, time: name.time, point, live, first_time, points: times.len(), is_deleted };
-        Ok(match at.filter(|at| *at < found.time) {
-            None => Self { streams: vec![found], ..Self::default() },
-            Some(at) if begun <= at => Self { too_late: vec![found], ..Self::default() },
-            Some(_) => Self::default(),
-        })
+    /// All that have a point to restore, by source, account and name.
+    pub(crate) fn streams(&self) -> impl Iterator<Item = &Found> {
+        covered(&self.found)
     }
+
+    /// For each name in each source: the stream to which it belongs, and the others that have a point to restore.
+    pub(crate) fn names(&self) -> impl Iterator<Item = (&Found, impl Iterator<Item = &Found>)> {
+        let namesakes = self.found.chunk_by(|one, next| one.full_name() == next.full_name());
+        namesakes.filter_map(<[_]>::split_last).map(|(holder, others)| (holder, covered(others)))
+    }
+
+    /// Those that have anything of the choice, or may have, ascending.
+    pub(crate) fn sources(&self) -> BTreeSet<&Source> {
+        let mut sources = BTreeSet::new();
+        sources.extend(self.found.iter().map(|found| &found.folder.source));
+        sources.extend(self.unreadable.iter().map(|(source, _)| source));
+        sources
+    }
+}
+
+fn covered(all: &[Found]) -> impl Iterator<Item = &Found> {
+    all.iter().filter(|found| found.standing != Standing::Uncovered)
 }
 
 pub(super) async fn read_point(archive: &Archive, folder: &Folder, name: PointName) -> Result<(Point, Live)> {

@@ -49,7 +49,8 @@ pub(super) enum PointKind {
 }
 
 impl Protocol {
-    fn name(self) -> &'static str {
+    /// What the names of its sources begin with.
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::JetStream => "jetstream",
             Self::Streaming => "streaming",

@@ -55,9 +55,9 @@ pub(crate) struct Point {
     /// The time of the last point with changes that the stream has lost since, as by a new disk or a restored volume.
     #[prost(int64, optional, tag = 13)]
     pub(super) before_loss: Option<Time>,
-    /// When a restore has made the stream. What it was before that is in another folder.
+    /// See [`Description::since`](crate::storage::shared::Description::since).
     #[prost(int64, optional, tag = 14)]
-    pub(super) restored: Option<Time>,
+    pub(super) since: Option<Time>,
 }
 
 /// One in the folder `data`.
@@ -117,6 +117,11 @@ impl Chunk {
 }
 
 impl Point {
+    /// From when on its folder stands for the stream.
+    pub(crate) fn made_at(&self) -> Time {
+        self.since.unwrap_or(self.created)
+    }
+
     pub(super) fn objects(&self) -> impl Iterator<Item = &Object> {
         self.parts.iter().chain(self.chunks.iter().map(|chunk| &chunk.object))
     }

@@ -1,7 +1,8 @@
 //! Writes the next point of one stream.
 //!
 //! A step uploads a bounded amount, and leaves a partial point if that was not all. So no stream keeps the others waiting, cleaning is
-//! not held up for long, and a first backup goes on behind a restart.
+//! not held up for long, and a first backup goes on behind a restart. An empty partial point comes before the first object of a folder,
+//! so that a restore can name the stream if no other point follows.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -144,33 +145,40 @@ impl Chain {
             self.capture(context, stream).await?;
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
         let time = now().max(self.newest.map_or(0, |name| name.time + 1));
-        let mut uploads = Uploads { context, stream, time, under_way: JoinSet::new(), bytes: 0 };
-        chunks.retain(|chunk| live.count(chunk.seqs()) > 0);
-        chunks.extend(uploads.add_messages(hold, Vec::from_iter(gaps(&chunks, &live))).await?);
-        chunks.sort_by_key(|chunk| chunk.first);
-        let is_complete = gaps(&chunks, &live).next().is_none();
-        let known = self.base.as_ref().map_or(&[][..], |base| &base.point.parts);
-        let parts = if is_complete { uploads.add_items(description.items, known).await? } else { known.to_vec() };
-        uploads.finish().await?;
-
-        let point = Point {
+        let mut point = Point {
             account: stream.identity.account.clone(),
             name: stream.identity.name.clone(),
             created: description.created,
-            restored: description.restored,
+            since: Some(description.since),
             config: description.config,
             positions: description.positions,
             live: live.encode(),
             last_time: state.last_time,
             bytes: state.bytes,
             fingerprint,
-            chunks,
-            parts,
+            chunks: Vec::new(),
+            parts: Vec::new(),
             ties,
             before_loss: self.before_loss,
         };
         // A partial point is replaced by its child.
-        let partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);
+        let mut partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);
+        let mut items = description.items.peekable();
+        if self.newest.is_none() && (live.messages() > 0 || items.peek().is_some()) {
+            let name = *partial.insert(PointName { time: time - 1, parent: 0, kind: PointKind::Partial });
+            archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
+        }
+
+        let mut uploads = Uploads { context, stream, time, under_way: JoinSet::new(), bytes: 0 };
+        chunks.retain(|chunk| live.count(chunk.seqs()) > 0);
+        chunks.extend(uploads.add_messages(hold, Vec::from_iter(gaps(&chunks, &live))).await?);
+        chunks.sort_by_key(|chunk| chunk.first);
+        let is_complete = gaps(&chunks, &live).next().is_none();
+        let known = self.base.as_ref().map_or(&[][..], |base| &base.point.parts);
+        point.parts = if is_complete { uploads.add_items(items, known).await? } else { known.to_vec() };
+        point.chunks = chunks;
+        uploads.finish().await?;
+
         let parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
         let name = PointName { time, parent, kind: if is_complete { PointKind::Complete } else { PointKind::Partial } };
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;

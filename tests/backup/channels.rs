@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Archive, SYSTEM, back_up};
+use super::{Archive, Origin, SYSTEM, back_up};
 use crate::streaming::stan::{Stan, await_pending, sequences, streaming, streaming_on_files, texts};
 use crate::streaming::wire::Start;
 use crate::support::config::Config;
@@ -38,15 +38,22 @@ fn a_channel_comes_back_with_its_numbers_and_its_durable_subscription() {
 }
 
 #[test]
-fn a_channel_without_a_point_that_early_is_named_beside_a_stream_with_one() {
+fn a_channel_that_a_time_or_a_source_leaves_out_is_named() {
     let archive = Archive::directory();
-    let config = Config::new(&format!("jetstream {{ store_dir: store }}\n{SYSTEM}{}", archive.block("")));
+    let config = Config::new(&Origin::text(&archive, ""));
     let origin = streaming_on_files(2).args(&["-c", config.path()]).start();
     JsApi::new(origin.requester()).create_stream("S", &json!({}));
     back_up(&origin);
     Stan::connect(&origin, "c").publish_numbers("orders", [1]);
     let time = jiff::Timestamp::now();
     back_up(&origin);
-    let said = archive.run(&format!("restore --store_dir {} --at {time}", config.dir.path().join("new").display()), 1);
+    let restore = format!("restore --store_dir {}", config.dir.path().join("new").display());
+    let said = archive.run(&format!("{restore} --at {time}"), 1);
     assert!(said.contains("S: restored") && said.contains("channel orders: it has no point before"), "{said}");
+
+    let [streams, channels] = [0, 1].map(|nth| archive.list()[nth]["source"].as_str().unwrap().to_owned());
+    let said = archive.run(&format!("{restore} --source {streams}"), 0);
+    assert!(said.contains(&format!("left out: the channels of {channels}")), "{said}");
+    let said = archive.run(&format!("{restore} --source {streams} --source {channels}"), 0);
+    assert!(said.contains("channel orders: restored") && !said.contains("left out"), "{said}");
 }

@@ -109,7 +109,7 @@ fn a_restore_begins_again_when_another_server_has_ended_with_its_data() {
     watcher.subscribe("$JS.SNAPSHOT.RESTORE.>", "1");
     network.set([Flow::Late, Flow::Free]);
     let said = thread::scope(|scope| {
-        let restore = scope.spawn(|| archive.run(&line, 0));
+        let restore = scope.spawn(|| archive.run_slow(&line));
         watcher.next_msg();
         cluster.pause(1);
         // A probe has one byte.

@@ -35,11 +35,7 @@ fn publishers_go_on_while_the_archive_is_away_and_all_is_written_when_it_is_back
 
 #[test]
 fn damage_is_found_leaves_no_half_stream_and_is_made_good_by_a_full_backup() {
-    let archive = Archive::directory();
-    let mut origin = Origin::start(&archive, "");
-    origin.create("S", &json!({}));
-    origin.fill("S", 50, 200_000);
-    back_up(&origin.server);
+    let (archive, mut origin) = Origin::backed_up(50, 200_000);
     let mut target = Origin::start_with("jetstream { store_dir: store }");
     let restore = format!("restore --server {}", target.server.url());
     for folder in ["data", "points"] {
@@ -56,6 +52,28 @@ fn damage_is_found_leaves_no_half_stream_and_is_made_good_by_a_full_backup() {
     }
     archive.run(&restore, 0);
     assert_eq!(target.contents("S"), origin.contents("S"));
+}
+
+#[test]
+fn a_stream_whose_first_backup_has_not_ended_is_named_and_fails_no_other_choice() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let folder = archive.objects("points")[0].ancestors().nth(2).unwrap().to_owned();
+    ["points", "data"].into_iter().for_each(|name| fs::remove_dir_all(folder.join(name)).unwrap());
+    // No object can be written below a file.
+    fs::write(folder.join("data"), "").unwrap();
+    origin.create("OTHER", &json!({}));
+    origin.fill("S", 1, 10);
+    assert_eq!(try_back_up(&origin.server, &[]).code, Some(1));
+    wait_until("the other one is there", TIMEOUT, || archive.list().len() == 1);
+    assert!(archive.run("backup verify", 1).contains("S: its first backup is not complete"));
+    archive.run("backup verify --stream OTHER", 0);
+
+    fs::remove_file(folder.join("data")).unwrap();
+    back_up(&origin.server);
+    assert_eq!(archive.objects("points").len(), 2);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+    fs::remove_dir_all(folder.join("points")).unwrap();
+    assert!(archive.run("backup verify", 1).contains("points is missing"));
 }
 
 #[test]
@@ -98,18 +116,14 @@ fn numbers_that_a_restored_volume_gives_again_are_written_again() {
 
 #[test]
 fn a_restore_over_a_slow_link_begins_again_when_the_server_has_restarted() {
-    let archive = Archive::directory();
-    let mut origin = Origin::start(&archive, "");
-    origin.create("S", &json!({}));
-    origin.fill("S", 10, 100_000);
-    back_up(&origin.server);
+    let (archive, mut origin) = Origin::backed_up(10, 100_000);
     let (mut target, network) = (Origin::start_with("jetstream { store_dir: store }"), Network::new());
     let line = format!("restore --server 127.0.0.1:{}", network.proxy(0, target.server.addr().port()));
     let mut watcher = target.server.client();
     watcher.subscribe("$JS.EVENT.ADVISORY.STREAM.RESTORE_CREATE.S", "1");
     network.set([Flow::Late, Flow::Free]);
     let said = std::thread::scope(|scope| {
-        let restore = scope.spawn(|| archive.run(&line, 0));
+        let restore = scope.spawn(|| archive.run_slow(&line));
         watcher.next_msg();
         network.set([Flow::Lost, Flow::Free]);
         wait_until("a chunk is under way", TIMEOUT, || network.lost_bytes() > 0);
@@ -124,17 +138,13 @@ fn a_restore_over_a_slow_link_begins_again_when_the_server_has_restarted() {
 
 #[test]
 fn a_restore_sends_more_at_a_time_also_to_a_distant_server() {
-    let archive = Archive::directory();
-    let mut origin = Origin::start(&archive, "");
-    origin.create("S", &json!({}));
-    origin.fill("S", 3, 100_000);
-    back_up(&origin.server);
+    let (archive, _origin) = Origin::backed_up(3, 100_000);
     let (target, network) = (Origin::start_with("jetstream { store_dir: store }"), Network::new());
     let mut watcher = target.server.client();
     watcher.subscribe("$JS.SNAPSHOT.RESTORE.>", "1");
     network.set([Flow::Late; 2]);
     let port = network.proxy(0, target.server.addr().port());
-    archive.run(&format!("restore --account $G --server 127.0.0.1:{port}"), 0);
+    archive.run_slow(&format!("restore --account $G --server 127.0.0.1:{port}"));
     assert!(watcher.messages_to_fence().iter().any(|chunk| chunk.payload.len() > 16 << 10));
 }
 

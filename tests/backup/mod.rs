@@ -5,11 +5,13 @@ mod channels;
 mod cluster;
 mod faults;
 mod moves;
+mod namesakes;
 mod streams;
 mod tiering;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -17,7 +19,7 @@ use tempfile::TempDir;
 use crate::support::cluster::ELECTION;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Finished, Server, run, run_within, skip_on_peer};
+use crate::support::{Finished, Server, TIMEOUT, run, run_within, skip_on_peer};
 
 /// Clients without credentials stay in the default account.
 pub(crate) const SYSTEM: &str = "accounts { SYS { users: [{user: SYS, password: x}] } }\nsystem_account: SYS\n";
@@ -51,21 +53,32 @@ impl Archive {
         format!("\nleat {{ backup {{ url: {:?}\n{}\n{keys} }} }}\n", self.url, self.keys)
     }
 
-    fn attempt(&self, line: &str) -> Finished {
+    fn attempt(&self, line: &str, limit: Duration) -> Finished {
         let args = Vec::from_iter(line.split_whitespace().chain([&*self.url]));
-        run_within(ELECTION, &args, &Vec::from_iter(self.variables.iter().map(|(name, value)| (*name, &**value))))
+        run_within(limit, &args, &Vec::from_iter(self.variables.iter().map(|(name, value)| (*name, &**value))))
     }
 
     /// Runs a command on it, and returns all that it says.
     #[track_caller]
     pub(crate) fn run(&self, line: &str, code: i32) -> String {
-        let Finished { code: ended, stdout, stderr } = self.attempt(line);
+        self.run_within(TIMEOUT, line, code)
+    }
+
+    /// One that succeeds after elections, or over a slow link.
+    #[track_caller]
+    fn run_slow(&self, line: &str) -> String {
+        self.run_within(ELECTION, line, 0)
+    }
+
+    #[track_caller]
+    fn run_within(&self, limit: Duration, line: &str, code: i32) -> String {
+        let Finished { code: ended, stdout, stderr } = self.attempt(line, limit);
         assert_eq!(ended, Some(code), "{line}: {stdout}{stderr}");
         stdout + &stderr
     }
 
     fn list(&self) -> Vec<Value> {
-        let listed = self.attempt("backup list --json").stdout;
+        let listed = self.attempt("backup list --json", TIMEOUT).stdout;
         listed.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect()
     }
 
@@ -97,6 +110,16 @@ fn files_below(path: &Path) -> Vec<PathBuf> {
 impl Origin {
     fn start(archive: &Archive, keys: &str) -> Self {
         Self::start_with(&Self::text(archive, keys))
+    }
+
+    /// With the stream `S`, [filled](Self::fill) and backed up to a directory.
+    fn backed_up(count: usize, bytes: usize) -> (Archive, Self) {
+        let archive = Archive::directory();
+        let mut origin = Self::start(&archive, "");
+        origin.create("S", &json!({}));
+        origin.fill("S", count, bytes);
+        back_up(&origin.server);
+        (archive, origin)
     }
 
     fn text(archive: &Archive, keys: &str) -> String {

@@ -17,7 +17,13 @@ impl Archive {
         let mut points = self.objects("points");
         points.retain(|path| is_dropped(path) && path.to_string_lossy().contains(&folder));
         assert!(!points.is_empty(), "{stream} has no such point");
-        points.into_iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
+        for path in points {
+            std::fs::remove_file(&path).expect("a file");
+            // Objects without any point would be damage.
+            if std::fs::remove_dir(path.parent().expect("it is in `points`")).is_ok() {
+                std::fs::remove_dir_all(path.ancestors().nth(2).expect("that of the stream")).expect("a folder");
+            }
+        }
     }
 
     /// As if the server of a stream had written no point but the `earlier` ones.

@@ -86,11 +86,7 @@ fn consumers_go_on_and_a_second_restore_changes_nothing() {
 
 #[test]
 fn only_changes_are_written_also_after_a_kill() {
-    let archive = Archive::directory();
-    let mut origin = Origin::start(&archive, "");
-    origin.create("S", &json!({}));
-    origin.fill("S", 100, 200_000);
-    back_up(&origin.server);
+    let (archive, mut origin) = Origin::backed_up(100, 200_000);
     back_up(&origin.server);
     let requests = metric(&origin, "leat_backup_requests_total");
     back_up(&origin.server);
@@ -129,30 +125,6 @@ fn a_deleted_stream_is_restored_by_its_name_and_goes_after_the_retention() {
     assert_eq!(archive.restored("").contents("RING"), origin.contents("RING"));
     let said = archive.run(&format!("restore --server {} --at {before}", target.server.url()), 1);
     assert!(said.contains("RING: it has no point before"), "{said}");
-}
-
-#[test]
-fn a_stream_can_go_back_in_time_twice() {
-    let archive = Archive::directory();
-    let mut origin = Origin::start(&archive, "");
-    origin.create("S", &json!({}));
-    let times = [1, 2].map(|messages| {
-        origin.api.store("S", 1);
-        back_up(&origin.server);
-        (jiff::Timestamp::now(), messages)
-    });
-    for (time, messages) in times.into_iter().rev() {
-        origin.api.expect("STREAM.DELETE.S", &Value::Null);
-        back_up(&origin.server);
-        archive.run(&format!("restore --server {} --at {time}", origin.server.url()), 0);
-        assert_eq!(origin.api.messages("S"), messages);
-        let before_its_point = jiff::Timestamp::now();
-        back_up(&origin.server);
-        let said = archive.run(&format!("restore --server {} --at {before_its_point}", origin.server.url()), 1);
-        assert!(said.contains("S: it has no point before") && !said.contains("left"), "{said}");
-    }
-    wait_until("two are marked", TIMEOUT, || archive.list().iter().filter(|it| it["deleted"] == true).count() == 2);
-    assert!(!archive.run(&format!("restore --server {}", origin.server.url()), 0).contains("left out"));
 }
 
 #[test]

@@ -222,7 +222,7 @@ fn a_restore_that_waits_for_room_outlasts_a_rolling_restart() {
         (format!("restore --server {} --account $G --replicas 3", cluster[0].url()), cluster[0].client());
     watcher.subscribe("$JS.SNAPSHOT.RESTORE.>", "1");
     std::thread::scope(|scope| {
-        scope.spawn(|| backup.run(&line, 0));
+        scope.spawn(|| backup.run_slow(&line));
         // No probe is longer.
         while watcher.next_msg().payload.len() > 10 {}
         drop(watcher);

@@ -119,9 +119,9 @@ pub(super) struct Selection {
     /// As of this time, such as 2027-01-31T12:00:00Z; by default the latest
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Option<Time>,
-    /// Only what this cluster or store has written, as leat backup list names it
+    /// Only what this cluster or store has written, as leat backup list names it. Streams and channels need one each
     #[arg(long, value_name = "NAME")]
-    source: Option<String>,
+    source: Vec<String>,
 }
 
 /// Reads the arguments after the word.
@@ -151,12 +151,12 @@ impl Place {
 
 impl Selection {
     pub(super) fn choice(&self) -> Choice {
-        let Self { account, stream: name, at, source } = self.clone();
-        Choice { source, account, name, at }
+        let Self { account, stream: name, at, source: sources } = self.clone();
+        Choice { sources, account, name, at }
     }
 }
 
 fn time(text: &str) -> Result<Time, &'static str> {
-    let time = text.parse::<jiff::Timestamp>().ok().and_then(|time| time.as_nanosecond().try_into().ok());
-    time.ok_or("expected a time with its zone, such as 2027-01-31T12:00:00Z")
+    let time: jiff::Timestamp = text.parse().or(Err("expected a time with its zone, such as 2027-01-31T12:00:00Z"))?;
+    Ok(time.as_nanosecond().clamp(Time::MIN.into(), Time::MAX.into()) as Time)
 }

@@ -3,6 +3,7 @@
 mod arguments;
 mod channels;
 mod now;
+mod plan;
 mod restore;
 mod setback;
 mod show;
@@ -19,17 +20,17 @@ use self::arguments::{Action, Place};
 pub(crate) use self::arguments::{Arguments, RestoreArguments};
 pub(super) use self::arguments::{RESTORE_WORD, WORD, parse, parse_restore};
 pub(super) use self::restore::run as restore;
+use self::show::text;
 use super::remote::error::{Error, Result};
 use super::remote::{self, printable};
 use super::store_tool::describe::count;
 use super::store_tool::key_of_environment;
 use crate::backup;
 use crate::backup::archive::Archive;
-use crate::backup::catalog::{Catalog, Found};
+use crate::backup::catalog::{Catalog, Found, Standing};
 use crate::backup::contents::Contents;
 use crate::backup::names::Protocol;
 use crate::io::disk::encryption::Keys;
-use crate::jetstream::api::time::WireTime;
 
 /// The bar on a terminal, and a line for each stream.
 struct Progress {
@@ -81,14 +82,15 @@ impl Progress {
         let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
         let bar = ProgressBar::new(streams.into_iter().map(Contents::bytes).sum());
         let progress = Self { bar: bar.with_style(style.expect("it is well-formed")), failures: 0.into() };
-        catalog.unreadable.iter().for_each(|error| progress.fail(&Error::from(error.clone()).text));
-        for found in &catalog.too_late {
-            let first = WireTime(Some(found.time)).text();
-            progress.fail(&format!("{}: it has no point before {first}", title(found)));
-        }
-        if catalog.unfinished > 0 {
-            progress
-                .fail(&format!("the first backup of {} is not complete", count(catalog.unfinished as u64, "stream")));
+        catalog.unreadable.iter().for_each(|(_, error)| progress.fail(&Error::from(error.clone()).text));
+        for (found, others) in catalog.names().filter(|(holder, _)| holder.standing == Standing::Uncovered) {
+            let why = match found.points {
+                0 => "its first backup is not complete".to_owned(),
+                _ => format!("it has no point before {}", text(found.first_time)),
+            };
+            let other = others.map(|other| other.time).max();
+            let other = other.map(|time| format!("; --at {} has another stream of that name", text(time)));
+            progress.fail(&format!("{}: {why}{}", title(found), other.unwrap_or_default()));
         }
         progress
     }

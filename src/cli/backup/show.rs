@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Progress, title};
 use crate::backup::archive::Archive;
-use crate::backup::catalog::{Catalog, Found};
+use crate::backup::catalog::{Catalog, Found, Standing};
 use crate::backup::contents::Contents;
 use crate::base::clock::Time;
 use crate::cli::remote::error::Result;
@@ -19,7 +19,7 @@ use crate::jetstream::api::time::WireTime;
 /// Streams that are read at once.
 pub(super) const STREAMS_MAX: usize = 4;
 
-fn text(time: Time) -> String {
+pub(super) fn text(time: Time) -> String {
     WireTime(Some(time)).text()
 }
 
@@ -42,18 +42,19 @@ pub(super) fn loss(found: &Found) -> String {
 }
 
 pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
-    for found @ Found { folder, point, live, .. } in &catalog.streams {
+    for found @ Found { folder, point, live, .. } in catalog.streams() {
+        let is_deleted = found.standing == Standing::Deleted;
         let line = if as_json {
             let entry = json!({
                 "source": folder.source.to_string(), "account": point.account, "stream": point.name,
                 "messages": live.messages(), "bytes": point.bytes, "last_seq": live.last(), "time": text(found.time),
-                "points": found.points, "first_time": text(found.first_time), "deleted": found.is_deleted,
+                "points": found.points, "first_time": text(found.first_time), "deleted": is_deleted,
                 "before_loss": found.before_loss().map(text),
             });
             entry.to_string()
         } else {
             let (points, since) = (count(found.points as u64, "point"), text(found.first_time));
-            let deleted = if found.is_deleted { " (deleted)" } else { "" };
+            let deleted = if is_deleted { " (deleted)" } else { "" };
             let (title, summary, loss) = (title(found), summary(found), loss(found));
             format!("{}  {title}{deleted}: {summary}; {points} since {since}{loss}", folder.source)
         };
@@ -67,8 +68,8 @@ pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
 }
 
 pub(super) async fn verify(archive: &Rc<Archive>, catalog: &Catalog) -> Result<()> {
-    let progress = Progress::new(catalog, &catalog.streams);
-    if catalog.streams.is_empty() {
+    let progress = Progress::new(catalog, catalog.streams());
+    if catalog.streams().next().is_none() {
         progress.fail("there is nothing to verify");
     }
     let read = async |found| -> Result<String> {
@@ -79,6 +80,6 @@ pub(super) async fn verify(archive: &Rc<Archive>, catalog: &Catalog) -> Result<(
         Ok(format!("sound: {}", summary(found)))
     };
     let each = async |found| progress.tell(found, read(found).await);
-    stream::iter(&catalog.streams).for_each_concurrent(STREAMS_MAX, each).await;
+    stream::iter(catalog.streams()).for_each_concurrent(STREAMS_MAX, each).await;
     progress.end()
 }

@@ -41,7 +41,7 @@ impl Home {
         const PLAIN: &str = "plain strings and numbers always serialise";
         Some(Description {
             created: entry.shown_created(),
-            restored: entry.recorded.restored,
+            since: entry.recorded.restored.unwrap_or(entry.created),
             config: serde_json::to_vec(&self.archived_config(context, of)).expect(PLAIN),
             positions: serde_json::to_vec(&positions).expect(PLAIN),
             items: Box::new(consumers.chain(records.flatten())),

@@ -15,8 +15,8 @@ pub(crate) struct Identity {
 /// All of a stream but its messages.
 pub(crate) struct Description {
     pub(crate) created: Time,
-    /// When a restore has made it, if that has kept its time of creation.
-    pub(crate) restored: Option<Time>,
+    /// When its source has made it. A restore keeps `created`, and a stream in memory that begins again gets a new one.
+    pub(crate) since: Time,
     /// Both are JSON, or empty.
     pub(crate) config: Vec<u8>,
     pub(crate) positions: Vec<u8>,

@@ -31,7 +31,7 @@ impl Streaming {
         });
         Some(Description {
             created: created_at(meta),
-            restored: None,
+            since: created_at(meta),
             config: Vec::new(),
             positions: Vec::new(),
             items: Box::new(items),
