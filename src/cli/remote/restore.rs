@@ -14,16 +14,19 @@ use crate::jetstream::api::errors::{CANCELLED, STREAM_NAME_IN_USE};
 use crate::wire::client::OwnedMessage;
 use crate::wire::s2;
 
-/// The first chunks of four restores pass a link of 32 kbit/s before Leat gives the last one up.
-const FIRST_WINDOW_BYTES: usize = 4 << 10;
+/// The first chunks of four restores pass a link of 16 kbit/s before Leat gives the last one up.
+const FIRST_WINDOW_BYTES: usize = 2 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// What is sent ahead of the answers, so that a distant server need not wait for the next chunk.
 const WINDOW_BYTES_MAX: usize = 2 << 20;
 /// What a shorter chunk counts as. The server takes only so many of them.
 const COUNTED_BYTES_MIN: usize = 1 << 10;
-/// The window shrinks if an answer takes so much longer than a PING on the idle link. Restores share a connection, and Leat gives up
-/// one that is silent for five seconds.
+/// The window shrinks if an answer takes so much longer than the quickest. Restores share a connection, and Leat gives up one that is
+/// silent for five seconds.
 const DELAY_MAX: Duration = Duration::from_millis(500);
+/// What the way behind the server of the login may add to a PING on the idle link. A quickest answer that takes longer has waited behind
+/// the chunks of others.
+const DETOUR_MAX: Duration = Duration::from_millis(1500);
 /// A server of a cluster can end without a word to the client. While an answer is overdue, a probe finds that out so often.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The error code of a restore whose name is taken.
@@ -39,6 +42,7 @@ pub(crate) struct Restore<'a> {
     unanswered_bytes: usize,
     window_bytes: usize,
     answered_at: Instant,
+    quickest_answer: Duration,
 }
 
 struct Chunk<'a> {
@@ -68,8 +72,17 @@ impl<'a> Restore<'a> {
             }
             outcome => {
                 let (subject, unanswered, answered_at) = (outcome?.deliver_subject, VecDeque::new(), Instant::now());
-                let window_bytes = FIRST_WINDOW_BYTES;
-                Ok(Self { target, call, subject, unanswered, unanswered_bytes: 0, window_bytes, answered_at })
+                let (window_bytes, quickest_answer) = (FIRST_WINDOW_BYTES, target.shortest_round_trip() + DETOUR_MAX);
+                Ok(Self {
+                    target,
+                    call,
+                    subject,
+                    unanswered,
+                    unanswered_bytes: 0,
+                    window_bytes,
+                    answered_at,
+                    quickest_answer,
+                })
             }
         }
     }
@@ -77,11 +90,16 @@ impl<'a> Restore<'a> {
     /// A failure may be that of earlier bytes.
     pub(crate) async fn send(&mut self, mut rest: &[u8], limit: Duration) -> Result<()> {
         while !rest.is_empty() {
-            let length = self.window_bytes.max(COUNTED_BYTES_MIN).min(chunk_bytes(self.target)).min(rest.len());
-            let bytes = length.max(COUNTED_BYTES_MIN);
-            let has_room = self.await_answers(self.window_bytes.saturating_sub(bytes), limit).await?;
-            // Within a frame, the only probe that does no harm is the next byte.
-            let (length, bytes) = if has_room { (length, bytes) } else { (1, 0) };
+            let length_max = chunk_bytes(self.target).min(rest.len());
+            let left_bytes_max = self.window_bytes.saturating_sub(length_max.max(COUNTED_BYTES_MIN));
+            let (length, bytes) = if self.await_answers(left_bytes_max, limit).await? {
+                // The answers have changed the window.
+                let room = self.window_bytes.saturating_sub(self.unanswered_bytes).max(COUNTED_BYTES_MIN);
+                (room.min(length_max), room.min(length_max).max(COUNTED_BYTES_MIN))
+            } else {
+                // Within a frame, the only probe that does no harm is the next byte.
+                (1, 0)
+            };
             self.send_chunk(&rest[..length], bytes, limit).await?;
             rest = &rest[length..];
         }
@@ -132,7 +150,9 @@ impl<'a> Restore<'a> {
             self.unanswered.pop_front();
             (self.unanswered_bytes, self.answered_at) = (self.unanswered_bytes - bytes, Instant::now());
             let answer = answer.map_err(|error| self.explain(error))?.payload;
-            let is_quick = sent_at.elapsed() < self.target.shortest_round_trip() + DELAY_MAX;
+            let taken = self.answered_at - sent_at;
+            self.quickest_answer = self.quickest_answer.min(taken);
+            let is_quick = taken < self.quickest_answer + DELAY_MAX;
             self.window_bytes =
                 if is_quick { WINDOW_BYTES_MAX.min(self.window_bytes + bytes) } else { self.window_bytes / 2 };
             if !answer.is_empty() {
