@@ -59,7 +59,7 @@ pub(crate) struct Catalog {
     /// By source, account and name. Of namesakes, the one to which the name belongs is the last.
     found: Vec<Found>,
     /// Why a folder cannot be read. It may be of a stream that was chosen.
-    pub(crate) unreadable: Vec<(Source, Error)>,
+    pub(crate) unreadable: Vec<(Folder, Error)>,
     /// Those that only [`Choice::sources`] has kept out.
     pub(crate) other_sources: Vec<Source>,
 }
@@ -135,7 +135,7 @@ impl Catalog {
             match outcome {
                 Ok(found) => all.found.extend(found.filter(is_chosen)),
                 Err(error @ Error::Failed(_)) => return Err(error),
-                Err(error) => all.unreadable.push((folder.source, error)),
+                Err(error) => all.unreadable.push((folder, error)),
             }
         }
         let claim = |found: &Found| (found.standing != Standing::Deleted, found.seen_at);
@@ -154,11 +154,16 @@ impl Catalog {
         namesakes.filter_map(<[_]>::split_last).map(|(holder, others)| (holder, covered(others)))
     }
 
+    /// Whether the name of a stream may belong to another one, whose folder cannot be read.
+    pub(crate) fn has_unreadable_namesake(&self, Found { folder, point, .. }: &Found) -> bool {
+        self.unreadable.iter().any(|(it, _)| it.source == folder.source && it.is_of(&point.account, &point.name))
+    }
+
     /// Those that have anything of the choice, or may have, ascending.
     pub(crate) fn sources(&self) -> BTreeSet<&Source> {
         let mut sources = BTreeSet::new();
         sources.extend(self.found.iter().map(|found| &found.folder.source));
-        sources.extend(self.unreadable.iter().map(|(source, _)| source));
+        sources.extend(self.unreadable.iter().map(|(folder, _)| &folder.source));
         sources
     }
 }

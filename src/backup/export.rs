@@ -13,12 +13,11 @@ use tokio::sync::oneshot;
 use super::names::{Protocol, Source};
 use super::tiering::TierTask;
 use super::{Error, Result};
-use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use crate::storage::log::{Message, StreamId};
 use crate::storage::shared::{Description, Identity, Item, Tie};
 use crate::storage::store::Hold;
-use crate::storage::stream::{Live, State};
+use crate::storage::stream::{Live, Stamp, State};
 
 /// A stream may have to commit or read first.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,7 +43,7 @@ pub(crate) enum Task {
         place: Place,
         /// Later messages are held.
         after: u64,
-        /// See [`Capture::anchor_time`].
+        /// See [`Capture::anchor`].
         anchor: u64,
         answer: Answer<Capture>,
     },
@@ -98,8 +97,8 @@ pub(crate) struct Capture {
     pub(crate) fingerprint: u64,
     pub(crate) state: State,
     pub(crate) live: Live,
-    /// That of the last message up to the anchor. It shows whether that number was given again.
-    pub(crate) anchor_time: Option<Time>,
+    /// The last message up to the number that was asked for. Its time shows whether its number was given again.
+    pub(crate) anchor: Option<Stamp>,
     pub(crate) hold: Hold,
 }
 

@@ -16,15 +16,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use super::archive::Archive;
-use super::export::{Capture, Messages, Place, Shards, Slice, Task, ask, write_item};
+use super::export::{Capture, Messages, Place, Shards, Slice, Task, ask, read_message, write_item};
 use super::names::{Folder, PointKind, PointName};
 use super::point::{Chunk, Object, Point, chunks_to_keep, gaps};
 use super::{Error, Result, expiry, now};
 use crate::base::clock::Time;
 use crate::jetstream::api::time::WireTime;
+use crate::storage::log::format::varint::Reader;
 use crate::storage::shared::{Identity, Item};
 use crate::storage::store::Hold;
-use crate::storage::stream::Live;
+use crate::storage::stream::{Live, Stamp};
 
 const CHUNK_BYTES: usize = 8 << 20;
 const STEP_BYTES: usize = 256 << 20;
@@ -56,6 +57,8 @@ pub(super) struct Stream {
 pub(super) struct Chain {
     /// The last name among its points.
     newest: Option<PointName>,
+    /// The time of the last complete one.
+    complete_at: Option<Time>,
     /// What the next point builds on. If that is to have all messages again, it only tells whether the stream has lost changes.
     base: Option<Base>,
     starts_anew: bool,
@@ -69,6 +72,8 @@ struct Base {
     name: PointName,
     point: Point,
     live: Live,
+    /// It was written since the stream was opened here, so no other volume can have come between.
+    is_own: bool,
 }
 
 /// The uploads for one point.
@@ -98,7 +103,7 @@ impl Chain {
         if let Some(&name) = names.iter().rfind(|name| name.kind != PointKind::Deleted) {
             match context.archive.point(folder, name).await {
                 Ok((point, has_present_key)) => {
-                    base = Live::decode(&point.live).map(|live| Base { name, point, live });
+                    base = Live::decode(&point.live).map(|live| Base { name, point, live, is_own: false });
                     starts_anew = !has_present_key;
                 }
                 Err(error @ Error::Failed(_)) => return Err(error),
@@ -111,6 +116,7 @@ impl Chain {
         let before_loss = base.as_ref().and_then(|base| base.point.before_loss);
         Ok(Self {
             newest: names.last().copied(),
+            complete_at: names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time),
             base,
             starts_anew,
             before_loss,
@@ -189,7 +195,8 @@ impl Chain {
         if is_complete && self.newest.is_some() {
             self.expires_at.get_or_insert(expiry::due(time, context.retention_ns));
         }
-        (self.newest, self.base) = (Some(name), Some(Base { name, point, live }));
+        self.complete_at = is_complete.then_some(time).or(self.complete_at);
+        (self.newest, self.base) = (Some(name), Some(Base { name, point, live, is_own: true }));
         Ok(is_complete.then_some(begun))
     }
 
@@ -199,24 +206,47 @@ impl Chain {
             ask(&*context.shards, stream.shard, |answer| Task::Capture { place: stream.place, after, anchor, answer })
                 .await
         };
-        if let Some(Base { name, point, live }) = &self.base {
+        if let Some(base @ Base { name, point, live, .. }) = &self.base {
             let is_complete = name.kind == PointKind::Complete;
             let kept = if is_complete { chunks_to_keep(&point.chunks, live) } else { point.chunks.clone() };
             let after = gaps(&kept, live).next().map_or(live.last(), |gap| gap.start() - 1);
-            let captured = capture(after, live.last()).await?;
-            if !captured.live.may_follow(live) || captured.anchor_time > point.last_time {
-                tracing::warn!(
-                    "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
-                    describe(&stream.identity),
-                    WireTime(Some(name.time)).text()
-                );
-                self.before_loss = Some(name.time);
-            } else if !self.starts_anew {
-                return Ok((captured, kept));
+            let captured = capture(after, point.chunks.last().map_or(0, |chunk| chunk.last)).await?;
+            match (base.leads_to(context, &stream.folder, &captured).await, self.complete_at) {
+                (Ok(true), _) if !self.starts_anew => return Ok((captured, kept)),
+                (Ok(false), Some(time)) => {
+                    tracing::warn!(
+                        "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
+                        describe(&stream.identity),
+                        WireTime(Some(time)).text()
+                    );
+                    self.before_loss = Some(time);
+                }
+                (Ok(_), _) => {}
+                (Err(error @ Error::Failed(_)), _) => return Err(error),
+                (Err(error), _) => tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity)),
             }
         }
         (self.base, self.starts_anew) = (None, false);
         Ok((capture(0, 0).await?, Vec::new()))
+    }
+}
+
+impl Base {
+    /// Whether the stream has come from here. Volumes that were restored and changed back give one number to several messages, in any
+    /// order of time. If the last message that both have is the same, all before it are.
+    async fn leads_to(&self, context: &Context, folder: &Folder, captured: &Capture) -> Result<bool> {
+        let (may_follow, last_time) = (captured.live.may_follow(&self.live), self.point.last_time);
+        let Some(Stamp { seq, time }) = captured.anchor.filter(|_| may_follow) else { return Ok(may_follow) };
+        if self.is_own || seq == self.live.last() && Some(time) == last_time {
+            return Ok(Some(time) <= last_time);
+        }
+        let lacking = || Error::Missing(format!("message {seq} of {folder}"));
+        let chunk = self.point.chunks.iter().find(|chunk| chunk.seqs().contains(&seq)).ok_or_else(lacking)?;
+        let _buffer = context.buffer().await;
+        let content = context.archive.data(folder, &chunk.object).await?;
+        let mut reader = Reader::new(&content);
+        let archived = std::iter::from_fn(|| read_message(&mut reader).ok()).find(|message| message.seq == seq);
+        Ok(archived.ok_or_else(lacking)?.time == time)
     }
 }
 

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::{Archive, Origin, SYSTEM, back_up};
 use crate::streaming::stan::{Stan, await_pending, sequences, streaming, streaming_on_files, texts};
 use crate::streaming::wire::Start;
+use crate::support::cluster::Snapshot;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 
@@ -56,4 +57,24 @@ fn a_channel_that_a_time_or_a_source_leaves_out_is_named() {
     assert!(said.contains(&format!("left out: the channels of {channels}")), "{said}");
     let said = archive.run(&format!("{restore} --source {streams} --source {channels}"), 0);
     assert!(said.contains("channel orders: restored") && !said.contains("left out"), "{said}");
+}
+
+#[test]
+fn a_restore_names_the_changes_that_a_channel_has_lost() {
+    let archive = Archive::directory();
+    let config = Config::new(&format!("{SYSTEM}{}", archive.block("")));
+    let store = config.dir.path().join("channels");
+    let mut origin = streaming(2).args(&["-c", config.path(), "-st", "file", "-dir", store.to_str().unwrap()]).start();
+    Stan::connect(&origin, "first").publish_numbers("orders", [1]);
+    origin.kill();
+    let snapshot = Snapshot::of(&store);
+    origin.restart_same_port();
+    Stan::connect(&origin, "second").publish_numbers("orders", [2]);
+    back_up(&origin);
+    origin.kill();
+    snapshot.restore(&store);
+    origin.restart_same_port();
+    back_up(&origin);
+    let said = archive.run(&format!("restore --store_dir {}/new", config.dir.path().display()), 0);
+    assert!(said.contains("restored: 1 message") && said.contains("it has lost changes, which --at"), "{said}");
 }

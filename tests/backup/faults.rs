@@ -115,6 +115,25 @@ fn numbers_that_a_restored_volume_gives_again_are_written_again() {
 }
 
 #[test]
+fn messages_of_an_older_volume_leave_the_backup_when_the_newer_one_is_back() {
+    for has_last in [true, false] {
+        let (archive, mut origin) = Origin::backed_up(1, 10);
+        let older = origin.snapshot();
+        origin.fill("S", 5, 10);
+        if !has_last {
+            origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": 3}));
+        }
+        let newer = origin.snapshot();
+        origin.restore_volume(&older);
+        origin.fill("S", 2, 10);
+        back_up(&origin.server);
+        origin.restore_volume(&newer);
+        origin.server.await_stderr("has lost changes that its backup has");
+        assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+    }
+}
+
+#[test]
 fn a_restore_over_a_slow_link_begins_again_when_the_server_has_restarted() {
     let (archive, mut origin) = Origin::backed_up(10, 100_000);
     let (mut target, network) = (Origin::start_with("jetstream { store_dir: store }"), Network::new());

@@ -16,7 +16,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::cluster::ELECTION;
+use crate::support::cluster::{ELECTION, Snapshot};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::{Finished, Server, TIMEOUT, run, run_within, skip_on_peer};
@@ -135,6 +135,21 @@ impl Origin {
     fn restart(&mut self) {
         self.server.restart_same_port();
         self.api = JsApi::new(self.server.requester());
+    }
+
+    fn snapshot(&mut self) -> Snapshot {
+        self.server.kill();
+        let snapshot = Snapshot::of(&self.server.dir().join("store"));
+        self.restart();
+        snapshot
+    }
+
+    /// The second backup marks the streams that the volume lacks.
+    fn restore_volume(&mut self, snapshot: &Snapshot) {
+        self.server.kill();
+        snapshot.restore(&self.server.dir().join("store"));
+        self.restart();
+        (0..2).for_each(|_| back_up(&self.server));
     }
 
     /// Its subjects are its name and all below that.

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{Archive, Origin, back_up};
-use crate::support::cluster::{Cluster, Snapshot};
+use crate::support::cluster::Cluster;
 use crate::support::{TIMEOUT, wait_until};
 
 impl Archive {
@@ -18,21 +18,6 @@ impl Archive {
 }
 
 impl Origin {
-    fn snapshot(&mut self) -> Snapshot {
-        self.server.kill();
-        let snapshot = Snapshot::of(&self.server.dir().join("store"));
-        self.restart();
-        snapshot
-    }
-
-    /// The second backup marks the streams that the volume lacks.
-    fn restore_volume(&mut self, snapshot: &Snapshot) {
-        self.server.kill();
-        snapshot.restore(&self.server.dir().join("store"));
-        self.restart();
-        (0..2).for_each(|_| back_up(&self.server));
-    }
-
     fn delete(&mut self, name: &str) {
         self.api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
         back_up(&self.server);
@@ -90,14 +75,32 @@ fn a_restore_names_what_a_volume_has_undone_of_an_earlier_one() {
     archive.run(&format!("restore --server {} --stream S", origin.server.url()), 0);
     origin.fill("S", 5, 10);
     back_up(&origin.server);
-    let lost = origin.contents("S");
+    let (lost, later) = (origin.contents("S"), origin.snapshot());
     origin.restore_volume(&snapshot);
     archive.await_deleted(1);
 
     let said = archive.run(&format!("restore --store_dir {}/new", origin.config.dir.path().display()), 0);
     assert!(said.contains("S: restored: 1 message"), "{said}");
-    let time = said.split_once("a later stream of that name, which --at ").expect(&said).1.split(' ').next().unwrap();
+    let time = said.split_once("another stream of that name, which --at ").expect(&said).1.split(' ').next().unwrap();
     assert_eq!(archive.restored(&format!("--at {time}")).contents("S"), lost);
+
+    // Now it is the stream that was made first whose changes are lost.
+    origin.restore_volume(&later);
+    let said = archive.run(&format!("restore --store_dir {}/newer", origin.config.dir.path().display()), 0);
+    assert!(said.contains("S: restored: 6 messages") && said.contains("another stream of that name"), "{said}");
+}
+
+#[test]
+fn a_deleted_stream_does_not_take_the_place_of_one_with_a_damaged_point() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    origin.delete("S");
+    archive.await_deleted(1);
+    let earlier = archive.objects("points");
+    origin.create("S", &json!({}));
+    back_up(&origin.server);
+    fs::write(archive.objects("points").into_iter().find(|it| !earlier.contains(it)).unwrap(), "damage").unwrap();
+    let said = archive.run(&format!("restore --store_dir {}/new --stream S", origin.config.dir.path().display()), 1);
+    assert!(said.contains("is damaged") && !said.contains("restored"), "{said}");
 }
 
 #[test]

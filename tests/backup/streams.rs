@@ -87,6 +87,9 @@ fn consumers_go_on_and_a_second_restore_changes_nothing() {
 #[test]
 fn only_changes_are_written_also_after_a_kill() {
     let (archive, mut origin) = Origin::backed_up(100, 200_000);
+    // The restart then has to look up an earlier message in the archive.
+    origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": 100}));
+    back_up(&origin.server);
     back_up(&origin.server);
     let requests = metric(&origin, "leat_backup_requests_total");
     back_up(&origin.server);

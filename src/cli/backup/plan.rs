@@ -16,17 +16,17 @@ pub(super) fn choose<'a>(catalog: &'a Catalog, choice: &Choice) -> Result<(Vec<&
     for (holder, others) in catalog.names() {
         match holder.standing {
             Standing::Uncovered => continue,
-            Standing::Deleted if choice.name.is_none() => {
+            Standing::Deleted if choice.name.is_none() || catalog.has_unreadable_namesake(holder) => {
                 deleted += 1 + others.count();
                 continue;
             }
             Standing::Present | Standing::Deleted => chosen.push(holder),
         }
         for other in others {
-            if other.point.made_at() > holder.point.made_at() {
-                // As after a restored volume.
+            if other.time > holder.point.made_at() {
+                // It has not simply come before the holder: a volume was restored.
                 leave_out(&format!(
-                    "{}: a later stream of that name, which --at {} has",
+                    "{}: another stream of that name, which --at {} has",
                     title(other),
                     text(other.time)
                 ));

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::setback::{Setback, Setbacks, list};
-use super::show::{STREAMS_MAX, loss, summary};
+use super::show::{STREAMS_MAX, summary};
 use super::ties::Ties;
 use super::{Progress, title};
 use crate::backup::archive::Archive;
@@ -16,7 +16,7 @@ use crate::backup::catalog::Found;
 use crate::backup::contents::{Contents, Entry};
 use crate::cli::remote::api::StreamInfo;
 use crate::cli::remote::client::Client;
-use crate::cli::remote::error::{Result, retry};
+use crate::cli::remote::error::{Cause, Error, Result, retry};
 use crate::cli::remote::restore::Restore;
 use crate::jetstream::add_reply;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
@@ -51,6 +51,13 @@ struct Shipment<'a> {
     setback: Option<&'a Setback<'a>>,
     replicas: u64,
     has_consumers: bool,
+}
+
+/// That of one attempt.
+struct Failure {
+    error: Error,
+    /// All was sent, and the answer to the end has not come.
+    may_have_succeeded: bool,
 }
 
 pub(super) async fn restore_all(
@@ -108,14 +115,16 @@ async fn restore(
     progress.bar.inc_length(Contents::bytes(sent).saturating_sub(Contents::bytes(found)));
     let (last_seq, has_consumers, mut attempt) = (ties.last_seq(found), !shape.drops_consumers, 1);
     let shipment = Shipment { found: sent, last_seq, setback, replicas, has_consumers };
-    while let Err(error) = shipment.deliver(restore, archive, progress).await {
+    while let Err(Failure { error, may_have_succeeded }) = shipment.deliver(restore, archive, progress).await {
         if !error.is_transient() || attempt == ATTEMPTS_MAX {
             return Err(setback.iter().fold(error, |error, setback| setback.explain(error)));
         }
         let Some(next) = retry(&begin).await? else {
-            // Only the answer was lost or late.
             progress.bar.inc(Contents::bytes(sent));
-            break;
+            if may_have_succeeded {
+                break;
+            }
+            return Ok(left_alone(found, setbacks));
         };
         progress.warn(&format!("{}: it is sent again: {error}", title(found)));
         (restore, attempt) = (next, attempt + 1);
@@ -125,14 +134,14 @@ async fn restore(
     }
     let change =
         if replicas == former { String::new() } else { format!("; its replicas were {former}, and are {replicas}") };
-    Ok(format!("restored: {}{change}{}{remark}", summary(sent), loss(found)))
+    Ok(format!("restored: {}{change}{remark}", summary(sent)))
 }
 
 fn left_alone(found: &Found, setbacks: &Setbacks<'_>) -> String {
     let doubt = setbacks.takers(found).map(|takers| {
         format!("; unless it was restored together with {takers}, messages that it has given away may be missing there")
     });
-    format!("it is there already, and is left as it is{}{}", loss(found), doubt.unwrap_or_default())
+    format!("it is there already, and is left as it is{}", doubt.unwrap_or_default())
 }
 
 /// Whether a stream with the name of a point can be what that has become.
@@ -148,17 +157,25 @@ fn check_existing(info: &StreamInfo, found: &Found) -> Result<()> {
 }
 
 impl Shipment<'_> {
-    async fn deliver(self, mut restore: Restore<'_>, archive: &Rc<Archive>, progress: &Progress) -> Result<()> {
+    async fn deliver(
+        self,
+        mut restore: Restore<'_>,
+        archive: &Rc<Archive>,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
         let mut sent_bytes = 0;
         let count = |bytes| {
             sent_bytes += bytes;
             progress.bar.inc(bytes);
         };
         let outcome = match self.send(&mut restore, archive, count).await {
-            Ok(()) => restore.end(END_TIMEOUT).await,
+            Ok(()) => {
+                let outcome = restore.end(END_TIMEOUT).await;
+                outcome.map_err(|error| Failure { may_have_succeeded: error.cause == Cause::Unavailable, error })
+            }
             Err(error) => {
                 restore.cancel().await;
-                Err(error)
+                Err(Failure { error, may_have_succeeded: false })
             }
         };
         outcome.inspect_err(|_| progress.bar.dec(sent_bytes))

@@ -14,7 +14,7 @@ use crate::shard::service::Due;
 use crate::storage::log::StreamId;
 use crate::storage::shared::{Description, Identity, SharedLog, Tie};
 use crate::storage::store::{Got, Hold, StateQuery, Store};
-use crate::storage::stream::Lookup;
+use crate::storage::stream::{Lookup, Stamp};
 use crate::streaming::Streaming;
 
 /// Streams and consumers in one page of a listing.
@@ -145,15 +145,15 @@ impl Capturing {
             Ok(None) => return (!self.answer.is_closed()).then_some(self),
             Err(_) => return self.answer.send(Err(GONE.to_owned())).ok().and(None),
         };
-        let mut anchor_time = None;
+        let mut anchor = None;
         if let Lookup::Found { seq, .. } = store.stream(of)?.prev(self.anchor)
-            && store.get(of, seq, |message| anchor_time = Some(message.time)) == Ok(Got::Later)
+            && store.get(of, seq, |message| anchor = Some(Stamp { seq, time: message.time })) == Ok(Got::Later)
         {
             return (!self.answer.is_closed()).then_some(self);
         }
         let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
         let Self { description, fingerprint, answer, .. } = *self;
-        let _ = answer.send(Ok(Capture { description, fingerprint, state, live, anchor_time, hold }));
+        let _ = answer.send(Ok(Capture { description, fingerprint, state, live, anchor, hold }));
         None
     }
 }
