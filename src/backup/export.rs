@@ -47,6 +47,8 @@ pub(crate) enum Task {
         anchor: u64,
         answer: Answer<Capture>,
     },
+    /// Which messages it has, without a read.
+    Live(Place, Answer<Live>),
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
     /// Appends the next of the held messages with these numbers to those that are given.
@@ -98,7 +100,7 @@ pub(crate) struct Capture {
     pub(crate) state: State,
     pub(crate) live: Live,
     /// The last message up to the number that was asked for. Its time shows whether its number was given again.
-    pub(crate) anchor: Option<Stamp>,
+    pub(crate) anchor: Result<Option<Stamp>, String>,
     pub(crate) hold: Hold,
 }
 

@@ -72,8 +72,19 @@ struct Base {
     name: PointName,
     point: Point,
     live: Live,
+    kinship: Kinship,
+}
+
+/// What is known of whether a stream has come from a point. Volumes that were restored give one number to several messages, in any order
+/// of time, and may have removed others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kinship {
     /// It was written since the stream was opened here, so no other volume can have come between.
-    is_own: bool,
+    Own,
+    /// The numbers allow it.
+    Possible,
+    /// The stream lacks numbers of the point, or has messages that were gone there. Its fingerprint may be the same nevertheless.
+    Excluded,
 }
 
 /// The uploads for one point.
@@ -97,13 +108,17 @@ impl Context {
 
 impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
-    pub(super) async fn load(context: &Context, Stream { folder, identity, .. }: &Stream) -> Result<Self> {
+    pub(super) async fn load(context: &Context, Stream { folder, identity, shard, place }: &Stream) -> Result<Self> {
         let names = context.archive.points(folder).await?;
         let (mut base, mut starts_anew) = (None, false);
         if let Some(&name) = names.iter().rfind(|name| name.kind != PointKind::Deleted) {
             match context.archive.point(folder, name).await {
                 Ok((point, has_present_key)) => {
-                    base = Live::decode(&point.live).map(|live| Base { name, point, live, is_own: false });
+                    let present = ask(&*context.shards, *shard, |answer| Task::Live(*place, answer)).await?;
+                    base = Live::decode(&point.live).map(|live| {
+                        let kinship = if present.may_follow(&live) { Kinship::Possible } else { Kinship::Excluded };
+                        Base { name, point, live, kinship }
+                    });
                     starts_anew = !has_present_key;
                 }
                 Err(error @ Error::Failed(_)) => return Err(error),
@@ -127,7 +142,7 @@ impl Chain {
     /// That of the stream as the archive has it.
     pub(super) fn fingerprint(&self) -> Option<u64> {
         let base = self.base.as_ref().filter(|it| it.name.kind == PointKind::Complete && Some(it.name) == self.newest);
-        base.filter(|_| !self.starts_anew).map(|base| base.point.fingerprint)
+        base.filter(|base| !self.starts_anew && base.kinship != Kinship::Excluded).map(|base| base.point.fingerprint)
     }
 
     pub(super) fn start_anew(&mut self) {
@@ -147,10 +162,10 @@ impl Chain {
             *self = Self { starts_anew: self.starts_anew || loaded.starts_anew, ..loaded };
         }
         let begun = Instant::now();
-        let (Capture { description, fingerprint, state, live, hold, .. }, mut chunks) =
+        let (Capture { description, fingerprint, state, live, hold, .. }, captured_at, mut chunks) =
             self.capture(context, stream).await?;
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
-        let time = now().max(self.newest.map_or(0, |name| name.time + 1));
+        let time = captured_at.max(self.newest.map_or(0, |name| name.time + 1));
         let mut point = Point {
             account: stream.identity.account.clone(),
             name: stream.identity.name.clone(),
@@ -196,12 +211,12 @@ impl Chain {
             self.expires_at.get_or_insert(expiry::due(time, context.retention_ns));
         }
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
-        (self.newest, self.base) = (Some(name), Some(Base { name, point, live, is_own: true }));
+        (self.newest, self.base) = (Some(name), Some(Base { name, point, live, kinship: Kinship::Own }));
         Ok(is_complete.then_some(begun))
     }
 
-    /// Also returns the chunks that are taken over.
-    async fn capture(&mut self, context: &Context, stream: &Stream) -> Result<(Capture, Vec<Chunk>)> {
+    /// Also returns its time, and the chunks that are taken over.
+    async fn capture(&mut self, context: &Context, stream: &Stream) -> Result<(Capture, Time, Vec<Chunk>)> {
         let capture = async |after, anchor| {
             ask(&*context.shards, stream.shard, |answer| Task::Capture { place: stream.place, after, anchor, answer })
                 .await
@@ -211,8 +226,9 @@ impl Chain {
             let kept = if is_complete { chunks_to_keep(&point.chunks, live) } else { point.chunks.clone() };
             let after = gaps(&kept, live).next().map_or(live.last(), |gap| gap.start() - 1);
             let captured = capture(after, point.chunks.last().map_or(0, |chunk| chunk.last)).await?;
+            let captured_at = now();
             match (base.leads_to(context, &stream.folder, &captured).await, self.complete_at) {
-                (Ok(true), _) if !self.starts_anew => return Ok((captured, kept)),
+                (Ok(true), _) if !self.starts_anew => return Ok((captured, captured_at, kept)),
                 (Ok(false), Some(time)) => {
                     tracing::warn!(
                         "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
@@ -222,23 +238,28 @@ impl Chain {
                     self.before_loss = Some(time);
                 }
                 (Ok(_), _) => {}
-                (Err(error @ Error::Failed(_)), _) => return Err(error),
+                (Err(error @ Error::Failed(_)), _) if !self.starts_anew => return Err(error),
                 (Err(error), _) => tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity)),
             }
         }
         (self.base, self.starts_anew) = (None, false);
-        Ok((capture(0, 0).await?, Vec::new()))
+        Ok((capture(0, 0).await?, now(), Vec::new()))
     }
 }
 
 impl Base {
-    /// Whether the stream has come from here. Volumes that were restored and changed back give one number to several messages, in any
-    /// order of time. If the last message that both have is the same, all before it are.
+    /// Whether the stream has come from here. If the last message that both have is the same, all before it are.
     async fn leads_to(&self, context: &Context, folder: &Folder, captured: &Capture) -> Result<bool> {
-        let (may_follow, last_time) = (captured.live.may_follow(&self.live), self.point.last_time);
-        let Some(Stamp { seq, time }) = captured.anchor.filter(|_| may_follow) else { return Ok(may_follow) };
-        if self.is_own || seq == self.live.last() && Some(time) == last_time {
-            return Ok(Some(time) <= last_time);
+        if !captured.live.may_follow(&self.live) {
+            return Ok(false);
+        }
+        if self.kinship == Kinship::Own {
+            // Only a stream in memory can have begun again. The backup goes on while the archive of tiering is away.
+            return Ok(!matches!(captured.anchor, Ok(Some(anchor)) if Some(anchor.time) > self.point.last_time));
+        }
+        let Some(Stamp { seq, time }) = captured.anchor.clone().map_err(Error::Failed)? else { return Ok(true) };
+        if seq == self.live.last() && Some(time) == self.point.last_time {
+            return Ok(true);
         }
         let lacking = || Error::Missing(format!("message {seq} of {folder}"));
         let chunk = self.point.chunks.iter().find(|chunk| chunk.seqs().contains(&seq)).ok_or_else(lacking)?;

@@ -134,6 +134,36 @@ fn messages_of_an_older_volume_leave_the_backup_when_the_newer_one_is_back() {
 }
 
 #[test]
+fn a_restored_volume_that_has_removed_another_message_gets_a_point() {
+    let (archive, mut origin) = Origin::backed_up(4, 10);
+    let whole = origin.snapshot();
+    origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": 2}));
+    back_up(&origin.server);
+    origin.config.rewrite("jetstream { store_dir: store }");
+    origin.server.kill();
+    whole.restore(&origin.server.dir().join("store"));
+    origin.restart();
+    origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": 3}));
+    origin.config.rewrite(&Origin::text(&archive, ""));
+    origin.restart();
+    back_up(&origin.server);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
+fn a_full_backup_needs_no_object_that_cannot_be_read() {
+    let (archive, mut origin) = Origin::backed_up(2, 10);
+    let object = archive.objects("data").remove(0);
+    fs::remove_file(&object).unwrap();
+    std::os::unix::fs::symlink(&object, &object).unwrap();
+    origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": 2}));
+    origin.restart();
+    assert_eq!(try_back_up(&origin.server, &[]).code, Some(1));
+    assert_eq!(try_back_up(&origin.server, &["--full"]).code, Some(0));
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
 fn a_restore_over_a_slow_link_begins_again_when_the_server_has_restarted() {
     let (archive, mut origin) = Origin::backed_up(10, 100_000);
     let (mut target, network) = (Origin::start_with("jetstream { store_dir: store }"), Network::new());

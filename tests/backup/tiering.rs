@@ -291,8 +291,12 @@ fn damage_is_found_and_ends_with_a_purge() {
 #[test]
 fn a_copy_of_the_store_keeps_its_objects_from_the_original() {
     let archive = Archive::directory();
-    let mut origin = Origin::tiered(&archive, &json!({}));
+    // The messages move in one go. The copy would merge many small objects, and need them no longer.
+    let mut origin = Origin::start_with(&text(&archive, "1h").replace("interval: 100ms", "interval: 1h"));
+    origin.create("S", &json!({}));
     origin.grow(100);
+    origin.config.rewrite(&text(&archive, "1h"));
+    origin.restart();
     await_archived(&origin.server);
     origin.server.kill();
     let store = origin.config.dir.path().join("copy");

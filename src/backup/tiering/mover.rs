@@ -220,7 +220,7 @@ impl Mover<'_> {
                 Instant::now() + Duration::from_nanos(self.context.retention_ns as u64) / garbage::ROUNDS;
             if has_objected {
                 tracing::warn!(
-                    "Tiering: objects of {} were to be deleted, and are kept: does a copy of this store run?",
+                    "Tiering: objects of {} were to be deleted, and are kept: does a copy of this store run, or was a volume restored?",
                     tracked.name
                 );
             }

@@ -14,7 +14,7 @@ use crate::jetstream::api::errors::{CANCELLED, STREAM_NAME_IN_USE};
 use crate::wire::client::OwnedMessage;
 use crate::wire::s2;
 
-/// The first chunks of four restores pass a link of 16 kbit/s before Leat gives the last one up.
+/// The first chunks of four restores pass a link of 32 kbit/s well before Leat gives the last one up.
 const FIRST_WINDOW_BYTES: usize = 2 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// What is sent ahead of the answers, so that a distant server need not wait for the next chunk.

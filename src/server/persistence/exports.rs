@@ -14,7 +14,7 @@ use crate::shard::service::Due;
 use crate::storage::log::StreamId;
 use crate::storage::shared::{Description, Identity, SharedLog, Tie};
 use crate::storage::store::{Got, Hold, StateQuery, Store};
-use crate::storage::stream::{Lookup, Stamp};
+use crate::storage::stream::{Lookup, Stamp, Stream};
 use crate::streaming::Streaming;
 
 /// Streams and consumers in one page of a listing.
@@ -96,6 +96,10 @@ impl Exports {
                 let job = Capturing { description, fingerprint, after, anchor, query: StateQuery::default(), answer };
                 self.jobs.push_back((place, Job::Capture(Box::new(job))));
             }
+            Task::Live(place, answer) => {
+                let stream = (place.instance == self.instance).then(|| services.logs[place.log].store.stream(place.of));
+                let _ = answer.send(stream.flatten().map(Stream::live).ok_or_else(|| GONE.to_owned()));
+            }
             Task::Ties(place, answer) => {
                 let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
                 let _ = answer.send(ties.ok_or_else(|| GONE.to_owned()));
@@ -145,11 +149,14 @@ impl Capturing {
             Ok(None) => return (!self.answer.is_closed()).then_some(self),
             Err(_) => return self.answer.send(Err(GONE.to_owned())).ok().and(None),
         };
-        let mut anchor = None;
-        if let Lookup::Found { seq, .. } = store.stream(of)?.prev(self.anchor)
-            && store.get(of, seq, |message| anchor = Some(Stamp { seq, time: message.time })) == Ok(Got::Later)
-        {
-            return (!self.answer.is_closed()).then_some(self);
+        let mut anchor = Ok(None);
+        if let Lookup::Found { seq, .. } = store.stream(of)?.prev(self.anchor) {
+            match store.get(of, seq, |message| anchor = Ok(Some(Stamp { seq, time: message.time }))) {
+                Ok(Got::Message) => {}
+                Ok(Got::Later) => return (!self.answer.is_closed()).then_some(self),
+                Ok(Got::Unreadable(error)) => anchor = Err(error.to_string()),
+                Ok(Got::Nothing) | Err(_) => anchor = Err(GONE.to_owned()),
+            }
         }
         let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
         let Self { description, fingerprint, answer, .. } = *self;
