@@ -55,6 +55,15 @@ impl Origin {
         self.api.create_consumer("JOBS", "worker", &json!({"metadata": {"leat.dead_letter": "FAILED"}}));
     }
 
+    /// Deletes a message of `FROM` as `leat redrive` does.
+    fn move_away(&mut self, seq: u64, moved_to: &str) {
+        let (headers, body) =
+            (format!("NATS/1.0\r\nLeat-Moved-To: {moved_to}\r\n\r\n"), json!({"seq": seq}).to_string());
+        let sizes = format!("{} {}", headers.len(), headers.len() + body.len());
+        self.api.0.send(format!("HPUB $JS.API.STREAM.MSG.DELETE.FROM _JS {sizes}\r\n{headers}{body}\r\n"));
+        self.api.0.next_msg();
+    }
+
     /// Returns when so many dead letters are stored, and the worker is done with them.
     fn fail_next(&mut self, letters: u64) {
         terminate_next(&mut self.api);
@@ -305,14 +314,25 @@ fn only_the_highest_number_counts_and_only_from_one_who_knows_the_stream() {
     let created =
         serde_json::from_value::<String>(created).unwrap().parse::<jiff::Timestamp>().unwrap().as_nanosecond();
     for (seq, copy, created) in [(1, 9, created + 1), (2, 2, created), (3, 1, created)] {
-        let (headers, body) =
-            (format!("NATS/1.0\r\nLeat-Moved-To: TO {copy} {created}\r\n\r\n"), json!({"seq": seq}).to_string());
-        let sizes = format!("{} {}", headers.len(), headers.len() + body.len());
-        origin.api.0.send(format!("HPUB $JS.API.STREAM.MSG.DELETE.FROM _JS {sizes}\r\n{headers}{body}\r\n"));
-        origin.api.0.next_msg();
+        origin.move_away(seq, &format!("TO {copy} {created}"));
         back_up(&origin.server);
         assert_eq!(archive.restore_into_server(0).0.api.messages("FROM"), 2, "message {seq}");
     }
+}
+
+#[test]
+fn a_stream_forgets_the_target_that_has_taken_nothing_for_longest() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("FROM", &json!({}));
+    origin.api.store("FROM", 1026);
+    back_up(&origin.server);
+    for (seq, target) in (1..).zip((0..1024).chain([0, 1024])) {
+        origin.move_away(seq, &format!("T{target:04} 1 1"));
+    }
+    back_up(&origin.server);
+    let (_, said) = archive.restore_into_server(0);
+    assert_eq!(["T0000", "T0001", "T0002"].map(|name| said.contains(name)), [true, false, true], "{said}");
 }
 
 #[test]

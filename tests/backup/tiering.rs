@@ -312,6 +312,31 @@ fn a_copy_of_the_store_keeps_its_objects_from_the_original() {
 }
 
 #[test]
+fn a_backup_waits_for_the_archived_message_that_tells_two_histories_apart() {
+    let (backup, archive) = (Archive::directory(), Archive::directory());
+    let (tiered, mut origin) = (text(&archive, "1h"), Origin::start(&backup, ""));
+    origin.create("S", &json!({}));
+    let empty = origin.snapshot();
+    origin.fill("S", 2, 10);
+    back_up(&origin.server);
+    origin.server.kill();
+    empty.restore(&origin.server.dir().join("store"));
+    origin.config.rewrite(&tiered);
+    origin.restart();
+    origin.grow(100);
+    await_archived(&origin.server);
+
+    origin.config.rewrite(&Origin::text(&backup, ""));
+    origin.restart();
+    origin.server.await_stderr("Backup fails");
+    assert_eq!(backup.list()[0]["messages"], 2);
+    origin.config.rewrite(&(tiered + &backup.block("")).replace("] }\n\nleat {", "]\n"));
+    origin.restart();
+    back_up(&origin.server);
+    assert!(backup.restored("").contents("S") == origin.contents("S"));
+}
+
+#[test]
 fn one_message_of_a_bucket_takes_two_requests_and_a_backup_has_them_all() {
     let (_process, archive) = bucket::start();
     let with_backup = text(&archive, "1h") + &archive.block("");
