@@ -25,7 +25,7 @@ const WINDOW_BYTES: usize = 4 << 20;
 const LANES_SAFE: u64 = 32;
 /// Gets in one lane before the lanes are laid out again. Few lanes have so many messages by chance.
 const WAVES: usize = 12;
-/// Fewer are under way if their answers take longer.
+/// Fewer are under way if their answers take so much longer than a PING on the idle link.
 const SLOW: Duration = Duration::from_millis(500);
 
 pub(crate) struct Reader<'a> {
@@ -133,7 +133,8 @@ impl<'a> Reader<'a> {
         let spacing = (next_seq - self.next_seq) / self.ready.len().max(1) as u64;
         self.width = if spacing > 1 { spacing.saturating_mul(2) } else { 1 };
         let largest = self.ready.iter().map(body_bytes).max();
-        let lanes = if slowest > SLOW { self.lanes / 2 } else { self.lanes * 4 };
+        let is_slow = slowest > self.client.shortest_round_trip() + SLOW;
+        let lanes = if is_slow { self.lanes / 2 } else { self.lanes * 4 };
         self.lanes = lanes.min((WINDOW_BYTES / largest.unwrap_or(0).max(1)) as u64).clamp(1, self.lanes_max);
         self.next_seq = next_seq;
         Ok(())
