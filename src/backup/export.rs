@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use super::names::{Protocol, Source};
 use super::tiering::TierTask;
 use super::{Error, Result};
+use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use crate::storage::log::{Message, StreamId};
 use crate::storage::shared::{Description, Identity, Item, Tie};
@@ -43,12 +44,11 @@ pub(crate) enum Task {
         place: Place,
         /// Later messages are held.
         after: u64,
-        /// See [`Capture::anchor`].
-        anchor: u64,
+        anchor: AnchorQuery,
         answer: Answer<Capture>,
     },
-    /// Which messages it has, without a read.
-    Live(Place, Answer<Live>),
+    /// Which messages it has, and the time of its last number, without a read.
+    Live(Place, Answer<(Live, Option<Time>)>),
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
     /// Appends the next of the held messages with these numbers to those that are given.
@@ -64,6 +64,14 @@ pub(crate) struct Place {
     /// Among the logs of the shard.
     pub(crate) log: usize,
     pub(crate) of: StreamId,
+}
+
+/// Which message is wanted as [`Capture::anchor`]: the last one up to a number, or an earlier one if that is damaged.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AnchorQuery {
+    pub(crate) upto: u64,
+    /// Otherwise there is none if tiering has moved it.
+    pub(crate) may_be_archived: bool,
 }
 
 /// Changes whenever a stream of a cluster comes or goes.
@@ -99,7 +107,9 @@ pub(crate) struct Capture {
     pub(crate) fingerprint: u64,
     pub(crate) state: State,
     pub(crate) live: Live,
-    /// The last message up to the number that was asked for. Its time shows whether its number was given again.
+    /// The numbers that have left it because their messages were damaged.
+    pub(crate) damaged: Vec<RangeInclusive<u64>>,
+    /// A message whose time shows whether its number was given again.
     pub(crate) anchor: Result<Option<Stamp>, String>,
     pub(crate) hold: Hold,
 }

@@ -15,6 +15,8 @@ use super::{Error, Result, expiry, now};
 
 /// Streams that are written at once.
 const STEPS_MAX: usize = 32;
+/// Of those, the ones whose last step has failed. They may fail again by a timeout, and must not keep the others waiting.
+const RETRIES_MAX: usize = STEPS_MAX / 2;
 /// After a failure, the next listing comes no later.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// So often one request finds out whether the archive still has the streams that do not change.
@@ -27,7 +29,10 @@ pub(super) struct Scheduler<'a> {
     shared: &'a Shared,
     streams: HashMap<Folder, Tracked>,
     queue: VecDeque<Folder>,
+    retry_queue: VecDeque<Folder>,
     steps: JoinSet<(Folder, Outcome)>,
+    /// Those among the steps.
+    retries: usize,
     sweeps: Sweeps,
     /// When the last listing began that has succeeded.
     listed_at: Instant,
@@ -52,13 +57,22 @@ struct Tracked {
     failure: Option<String>,
 }
 
+/// For a step.
+#[derive(Clone, Copy)]
+struct Order {
+    /// The fingerprint, if the stream is behind.
+    listed: Option<u64>,
+    is_full: bool,
+    is_retry: bool,
+}
+
 /// Of a step.
 #[derive(Default)]
 struct Outcome {
     chain: Option<Chain>,
     covered: Option<Instant>,
-    /// All messages were to be written again, and that has begun.
-    has_begun_full: bool,
+    /// All messages were to be written again. That is tried once: if it fails, the changes alone may still get through.
+    was_full: bool,
     failure: Option<Error>,
 }
 
@@ -81,14 +95,16 @@ impl Tracked {
 
 impl<'a> Scheduler<'a> {
     pub(super) fn new(context: Context, shared: &'a Shared) -> Self {
-        let (streams, queue, steps, sweeps) = Default::default();
+        let (streams, queue, retry_queue, steps, retries, sweeps) = Default::default();
         let (context, listed_at, reported_at) = (Rc::new(context), shared.progress().covered, Instant::now());
         Self {
             context,
             shared,
             streams,
             queue,
+            retry_queue,
             steps,
+            retries,
             sweeps,
             listed_at,
             listing_failure: None,
@@ -118,7 +134,7 @@ impl<'a> Scheduler<'a> {
                 next_listing = next_listing.min(Instant::now() + RETRY_INTERVAL);
             }
             while self.steps.len() < STEPS_MAX
-                && let Some(folder) = self.queue.pop_front()
+                && let Some(folder) = self.next_in_turn()
             {
                 self.begin_step(folder);
             }
@@ -191,7 +207,8 @@ impl<'a> Scheduler<'a> {
             tracked.compare(begun);
             if !tracked.is_busy && tracked.has_work(begun) {
                 tracked.is_busy = true;
-                self.queue.push_back(folder.clone());
+                let queue = if tracked.failure.is_some() { &mut self.retry_queue } else { &mut self.queue };
+                queue.push_back(folder.clone());
             }
             self.streams.insert(folder, tracked);
         }
@@ -200,14 +217,23 @@ impl<'a> Scheduler<'a> {
         self.listed_at = begun;
     }
 
+    fn next_in_turn(&mut self) -> Option<Folder> {
+        let retry = if self.retries < RETRIES_MAX { self.retry_queue.pop_front() } else { None };
+        retry.or_else(|| self.queue.pop_front())
+    }
+
     fn begin_step(&mut self, folder: Folder) {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
         let (context, stream, chain) = (self.context.clone(), tracked.stream.clone(), tracked.chain.take());
-        let (listed, wants_full) =
-            (tracked.is_behind(self.listed_at).then_some(tracked.fingerprint), tracked.wants_full);
+        let order = Order {
+            listed: tracked.is_behind(self.listed_at).then_some(tracked.fingerprint),
+            is_full: tracked.wants_full,
+            is_retry: tracked.failure.is_some(),
+        };
+        self.retries += usize::from(order.is_retry);
         self.steps.spawn_local(async move {
-            let mut outcome = Outcome { chain, ..Outcome::default() };
-            outcome.failure = step(&context, &stream, listed, wants_full, &mut outcome).await.err();
+            let mut outcome = Outcome { chain, was_full: order.is_full, ..Outcome::default() };
+            outcome.failure = step(&context, &stream, order, &mut outcome).await.err();
             (folder, outcome)
         });
     }
@@ -215,7 +241,8 @@ impl<'a> Scheduler<'a> {
     /// Returns whether it has failed.
     fn end_step(&mut self, (folder, outcome): (Folder, Outcome)) -> bool {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
-        tracked.wants_full &= !outcome.has_begun_full;
+        self.retries -= usize::from(tracked.failure.is_some());
+        tracked.wants_full &= !outcome.was_full;
         tracked.saved = outcome.chain.as_ref().and_then(Chain::fingerprint);
         (tracked.chain, tracked.covered) = (outcome.chain, outcome.covered.unwrap_or(tracked.covered));
         tracked.compare(self.listed_at);
@@ -238,17 +265,25 @@ impl<'a> Scheduler<'a> {
     }
 }
 
+impl Drop for Scheduler<'_> {
+    /// A reload replaces it, and the next one has to finish a full backup.
+    fn drop(&mut self) {
+        if self.streams.values().any(|tracked| tracked.wants_full) {
+            self.shared.request_full();
+        }
+    }
+}
+
 /// All servers list at the same times, so that the points of streams which feed each other are close together.
 fn next_round(interval: Duration) -> Instant {
     Instant::now() + interval - Duration::from_nanos(now().rem_euclid(interval.as_nanos() as i64) as u64)
 }
 
-/// Writes a point if the stream has been `listed` with a fingerprint that the archive lacks, and deletes what has expired.
+/// Writes a point if the stream has been listed with a fingerprint that the archive lacks, and deletes what has expired.
 async fn step(
     context: &Rc<Context>,
     stream: &Stream,
-    listed: Option<u64>,
-    wants_full: bool,
+    Order { listed, is_full, is_retry }: Order,
     outcome: &mut Outcome,
 ) -> Result<()> {
     // A write that has failed may have had its effect, so the chain is read again after one.
@@ -256,12 +291,11 @@ async fn step(
         Some(chain) => chain,
         None => Chain::load(context, stream).await?,
     };
-    if wants_full {
+    if is_full {
         chain.start_anew();
     }
     if listed.is_some() && listed != chain.fingerprint() {
-        outcome.covered = chain.step(context, stream).await?;
-        outcome.has_begun_full = wants_full;
+        outcome.covered = chain.step(context, stream, is_retry).await?;
     }
     let (chain, now) = (outcome.chain.insert(chain), now());
     if chain.expires_at.is_some_and(|at| at <= now) {

@@ -159,7 +159,9 @@ impl Archiver {
     /// [`Report::now`] of this answer.
     pub(crate) fn request(&self, is_full: bool) -> Option<Report> {
         let shared = lock(&self.running).as_ref()?.1.clone();
-        lock(&shared.state).full_requests += u64::from(is_full);
+        if is_full {
+            shared.request_full();
+        }
         let report = self.report();
         shared.requested.notify_one();
         report
@@ -244,6 +246,10 @@ impl Shared {
 
     pub(super) fn progress(&self) -> Progress {
         lock(&self.state).progress
+    }
+
+    pub(super) fn request_full(&self) {
+        lock(&self.state).full_requests += 1;
     }
 
     pub(super) fn full_requests(&self) -> u64 {

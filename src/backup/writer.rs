@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use super::archive::Archive;
-use super::export::{Capture, Messages, Place, Shards, Slice, Task, ask, read_message, write_item};
+use super::export::{AnchorQuery, Capture, Messages, Place, Shards, Slice, Task, ask, read_message, write_item};
 use super::names::{Folder, PointKind, PointName};
 use super::point::{Chunk, Object, Point, chunks_to_keep, gaps};
 use super::{Error, Result, expiry, now};
@@ -79,8 +79,8 @@ struct Base {
 /// of time, and may have removed others.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kinship {
-    /// It was written since the stream was opened here, so no other volume can have come between.
-    Own,
+    /// It was written here, or the stream has been seen with the same last number and time.
+    Known,
     /// The numbers allow it.
     Possible,
     /// The stream lacks numbers of the point, or has messages that were gone there. Its fingerprint may be the same nevertheless.
@@ -115,10 +115,7 @@ impl Chain {
             match context.archive.point(folder, name).await {
                 Ok((point, has_present_key)) => {
                     let present = ask(&*context.shards, *shard, |answer| Task::Live(*place, answer)).await?;
-                    base = Live::decode(&point.live).map(|live| {
-                        let kinship = if present.may_follow(&live) { Kinship::Possible } else { Kinship::Excluded };
-                        Base { name, point, live, kinship }
-                    });
+                    base = Live::decode(&point.live).map(|live| Base::read(name, point, live, present));
                     starts_anew = !has_present_key;
                 }
                 Err(error @ Error::Failed(_)) => return Err(error),
@@ -149,8 +146,14 @@ impl Chain {
         self.starts_anew = true;
     }
 
-    /// Writes a point. If that is complete, it has all from before the returned time.
-    pub(super) async fn step(&mut self, context: &Rc<Context>, stream: &Stream) -> Result<Option<Instant>> {
+    /// Writes a point. If that is complete, it has all from before the returned time. `is_retry` puts off the merging of chunks:
+    /// an old message that the store cannot read must not keep the new ones out.
+    pub(super) async fn step(
+        &mut self,
+        context: &Rc<Context>,
+        stream: &Stream,
+        is_retry: bool,
+    ) -> Result<Option<Instant>> {
         let (archive, folder) = (&context.archive, &stream.folder);
         archive.prepare(&folder.source).await?;
         // Somebody may have emptied the archive.
@@ -163,7 +166,7 @@ impl Chain {
         }
         let begun = Instant::now();
         let (Capture { description, fingerprint, state, live, hold, .. }, captured_at, mut chunks) =
-            self.capture(context, stream).await?;
+            self.capture(context, stream, is_retry).await?;
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
         let time = captured_at.max(self.newest.map_or(0, |name| name.time + 1));
         let mut point = Point {
@@ -211,50 +214,69 @@ impl Chain {
             self.expires_at.get_or_insert(expiry::due(time, context.retention_ns));
         }
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
-        (self.newest, self.base) = (Some(name), Some(Base { name, point, live, kinship: Kinship::Own }));
+        (self.newest, self.base) = (Some(name), Some(Base { name, point, live, kinship: Kinship::Known }));
         Ok(is_complete.then_some(begun))
     }
 
     /// Also returns its time, and the chunks that are taken over.
-    async fn capture(&mut self, context: &Context, stream: &Stream) -> Result<(Capture, Time, Vec<Chunk>)> {
+    async fn capture(
+        &mut self,
+        context: &Context,
+        stream: &Stream,
+        is_retry: bool,
+    ) -> Result<(Capture, Time, Vec<Chunk>)> {
         let capture = async |after, anchor| {
             ask(&*context.shards, stream.shard, |answer| Task::Capture { place: stream.place, after, anchor, answer })
                 .await
         };
-        if let Some(base @ Base { name, point, live, .. }) = &self.base {
-            let is_complete = name.kind == PointKind::Complete;
-            let kept = if is_complete { chunks_to_keep(&point.chunks, live) } else { point.chunks.clone() };
+        if let Some(base @ Base { name, point, live, kinship }) = &self.base {
+            let merges = name.kind == PointKind::Complete && !is_retry;
+            let kept = if merges { chunks_to_keep(&point.chunks, live) } else { point.chunks.clone() };
             let after = gaps(&kept, live).next().map_or(live.last(), |gap| gap.start() - 1);
-            let captured = capture(after, point.chunks.last().map_or(0, |chunk| chunk.last)).await?;
-            let captured_at = now();
-            match (base.leads_to(context, &stream.folder, &captured).await, self.complete_at) {
-                (Ok(true), _) if !self.starts_anew => return Ok((captured, captured_at, kept)),
-                (Ok(false), Some(time)) => {
-                    tracing::warn!(
-                        "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
-                        describe(&stream.identity),
-                        WireTime(Some(time)).text()
-                    );
-                    self.before_loss = Some(time);
-                }
-                (Ok(_), _) => {}
-                (Err(error @ Error::Failed(_)), _) if !self.starts_anew => return Err(error),
-                (Err(error), _) => tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity)),
+            let upto = point.chunks.last().map_or(0, |chunk| chunk.last);
+            let captured = capture(after, AnchorQuery { upto, may_be_archived: *kinship != Kinship::Known }).await?;
+            let (captured_at, follows) = (now(), base.leads_to(context, &stream.folder, &captured).await);
+            let has_damage = captured.damaged.iter().any(|seqs| live.count(seqs.clone()) > 0);
+            if let Some(time) = self.complete_at.filter(|_| follows == Ok(false) || has_damage) {
+                tracing::warn!(
+                    "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
+                    describe(&stream.identity),
+                    WireTime(Some(time)).text()
+                );
+                self.before_loss = Some(time);
+            }
+            match follows {
+                Ok(true) if !self.starts_anew => return Ok((captured, captured_at, kept)),
+                Ok(_) => {}
+                Err(error @ Error::Failed(_)) if !self.starts_anew => return Err(error),
+                Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity)),
             }
         }
         (self.base, self.starts_anew) = (None, false);
-        Ok((capture(0, 0).await?, now(), Vec::new()))
+        Ok((capture(0, AnchorQuery::default()).await?, now(), Vec::new()))
     }
 }
 
 impl Base {
+    /// With what [`Task::Live`] says of the stream.
+    fn read(name: PointName, point: Point, live: Live, (present, last_time): (Live, Option<Time>)) -> Self {
+        let kinship = if !present.may_follow(&live) {
+            Kinship::Excluded
+        } else if (present.last(), last_time) == (live.last(), point.last_time) {
+            Kinship::Known
+        } else {
+            Kinship::Possible
+        };
+        Self { name, point, live, kinship }
+    }
+
     /// Whether the stream has come from here. If the last message that both have is the same, all before it are.
     async fn leads_to(&self, context: &Context, folder: &Folder, captured: &Capture) -> Result<bool> {
         if !captured.live.may_follow(&self.live) {
             return Ok(false);
         }
-        if self.kinship == Kinship::Own {
-            // Only a stream in memory can have begun again. The backup goes on while the archive of tiering is away.
+        if self.kinship == Kinship::Known {
+            // A replica may have begun again with its group, but the backup does not wait for a read to rule that out.
             return Ok(!matches!(captured.anchor, Ok(Some(anchor)) if Some(anchor.time) > self.point.last_time));
         }
         let Some(Stamp { seq, time }) = captured.anchor.clone().map_err(Error::Failed)? else { return Ok(true) };

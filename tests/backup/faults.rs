@@ -1,8 +1,9 @@
 //! An archive that is away or damaged, a store that has gone back, a link that breaks, and keys.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Archive, Origin, SYSTEM, back_up, files_below, try_back_up};
 use crate::cluster::network::{Flow, Network};
@@ -156,11 +157,62 @@ fn a_full_backup_needs_no_object_that_cannot_be_read() {
     let object = archive.objects("data").remove(0);
     fs::remove_file(&object).unwrap();
     std::os::unix::fs::symlink(&object, &object).unwrap();
+    // Then only that object tells whether the stream has come from its point.
     origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": 2}));
+    origin.fill("S", 1, 10);
     origin.restart();
     assert_eq!(try_back_up(&origin.server, &[]).code, Some(1));
     assert_eq!(try_back_up(&origin.server, &["--full"]).code, Some(0));
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+/// A server that `signal` has ended, and whose second message of `S` is damaged since. Also returns what its backup has of `S`.
+fn damaged_after(signal: i32) -> (Archive, Origin, Vec<Value>) {
+    const TEXT: &str = "to be damaged";
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    origin.api.ask("S", TEXT);
+    // Damage at the end of the log would pass for a write that was cut short.
+    origin.create("LATER", &json!({}));
+    origin.fill("LATER", 5, 10);
+    back_up(&origin.server);
+    let whole = origin.contents("S");
+    origin.server.signal(signal);
+    origin.server.wait_exit(TIMEOUT).expect("it ends");
+    for path in files_below(&origin.server.dir().join("store")) {
+        if let Some(at) = memchr::memmem::find(&fs::read(&path).expect("a file"), TEXT.as_bytes()) {
+            let file = fs::File::options().write(true).open(&path);
+            file.and_then(|file| file.write_all_at(b"#", at as u64)).expect("it can be written");
+        }
+    }
+    origin.restart();
+    (archive, origin, whole)
+}
+
+#[test]
+fn a_restore_names_the_point_with_the_messages_that_a_start_has_found_damaged() {
+    let (archive, origin, whole) = damaged_after(libc::SIGKILL);
+    back_up(&origin.server);
+    let said = archive.run("backup list --stream S", 0);
+    let time = said.split_once("--at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
+    assert_eq!(archive.restored(&format!("--at {time}")).contents("S"), whole);
+}
+
+#[test]
+fn a_damaged_message_that_the_archive_has_keeps_no_later_one_out() {
+    let (archive, mut origin, whole) = damaged_after(libc::SIGTERM);
+    origin.config.rewrite("jetstream { store_dir: store }");
+    origin.restart();
+    origin.fill("S", 1, 10);
+    origin.config.rewrite(&Origin::text(&archive, "interval: 100ms"));
+    origin.restart();
+    assert_eq!(try_back_up(&origin.server, &["--full"]).code, Some(1));
+    // So many small chunks are due to be merged.
+    for messages in 4..=20 {
+        origin.fill("S", 1, 10);
+        let has_it = |stream: &Value| stream["stream"] == "S" && stream["messages"] == messages;
+        wait_until("it has a point", TIMEOUT, || archive.list().iter().any(has_it));
+    }
+    assert_eq!(archive.restored("").contents("S")[3..5], whole[3..]);
 }
 
 #[test]

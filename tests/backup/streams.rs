@@ -95,8 +95,8 @@ fn only_changes_are_written_also_after_a_kill() {
     back_up(&origin.server);
     // One sees whether the archive has its streams, and one may still be due for those that were deleted.
     assert!(metric(&origin, "leat_backup_requests_total") <= requests + 2);
-    origin.restart();
     origin.fill("S", 1, 1000);
+    origin.restart();
     back_up(&origin.server);
     assert!(metric(&origin, "leat_backup_uploaded_bytes_total") < 3000);
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));

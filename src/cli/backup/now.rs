@@ -45,11 +45,11 @@ pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
     let (mut failures, mut written) = (Vec::new(), Vec::new());
     for answer in ask_all(&client, is_full).await? {
         let server = answer.server.clone();
-        written.push((server, follow(&client, answer).await));
+        written.push((server, follow(&client, answer, is_full).await));
     }
     // A message that moves between two streams can elude both points of one round. By the next its target has it.
     for (server, first) in written {
-        let second = async || follow(&client, ask(&client, &server, br#"{"now":true}"#).await?).await;
+        let second = async || follow(&client, ask(&client, &server, br#"{"now":true}"#).await?, false).await;
         let both = match first {
             Ok(bytes) => second().await.map(|more| bytes + more),
             failed => failed,
@@ -87,7 +87,7 @@ async fn ask_all(client: &Client, is_full: bool) -> Result<Vec<Answer>> {
 }
 
 /// Returns how many bytes it has uploaded meanwhile.
-async fn follow(client: &Client, answer: Answer) -> Result<u64> {
+async fn follow(client: &Client, answer: Answer, is_full: bool) -> Result<u64> {
     let server = answer.server.clone();
     let (asked, spinner) = (answer.report()?, ProgressBar::new_spinner());
     loop {
@@ -96,6 +96,10 @@ async fn follow(client: &Client, answer: Answer) -> Result<u64> {
         match report.failure {
             _ if report.now < asked.now => return Err("its backup was switched off meanwhile".into()),
             Some(failure) if report.failed_at >= asked.now => return Err(failure.into()),
+            // What has made the failure good has written only changes.
+            _ if is_full && report.failures > asked.failures => {
+                return Err("it has failed meanwhile: see its log".into());
+            }
             _ if report.covered >= asked.now => return Ok(bytes),
             _ => spinner.set_message(format!(
                 "{} written, {} to go",

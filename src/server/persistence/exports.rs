@@ -6,15 +6,17 @@ use std::ops::{Bound, RangeInclusive};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::tiers::Tiers;
-use crate::backup::export::{Answer, Capture, Existing, Listed, Messages, Place, SLICE_BYTES, Slice, Task, Version};
+use crate::backup::export::{
+    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Place, SLICE_BYTES, Slice, Task, Version,
+};
 use crate::backup::names::{Protocol, Source};
 use crate::base::clock::Clock;
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::StreamId;
 use crate::storage::shared::{Description, Identity, SharedLog, Tie};
-use crate::storage::store::{Got, Hold, StateQuery, Store};
-use crate::storage::stream::{Lookup, Stamp, Stream};
+use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store};
+use crate::storage::stream::{Lookup, Stamp};
 use crate::streaming::Streaming;
 
 /// Streams and consumers in one page of a listing.
@@ -55,7 +57,9 @@ struct Capturing {
     description: Description,
     fingerprint: u64,
     after: u64,
-    anchor: u64,
+    anchor: AnchorQuery,
+    /// How far the anchor goes back from a damaged message. It doubles, since a whole segment may be lost.
+    stride: u64,
     query: StateQuery,
     answer: Answer<Capture>,
 }
@@ -93,12 +97,21 @@ impl Exports {
                 else {
                     return drop(answer.send(Err(GONE.to_owned())));
                 };
-                let job = Capturing { description, fingerprint, after, anchor, query: StateQuery::default(), answer };
+                let job = Capturing {
+                    description,
+                    fingerprint,
+                    after,
+                    anchor,
+                    stride: 1,
+                    query: StateQuery::default(),
+                    answer,
+                };
                 self.jobs.push_back((place, Job::Capture(Box::new(job))));
             }
             Task::Live(place, answer) => {
                 let stream = (place.instance == self.instance).then(|| services.logs[place.log].store.stream(place.of));
-                let _ = answer.send(stream.flatten().map(Stream::live).ok_or_else(|| GONE.to_owned()));
+                let _ =
+                    answer.send(stream.flatten().map(|it| (it.live(), it.last_time())).ok_or_else(|| GONE.to_owned()));
             }
             Task::Ties(place, answer) => {
                 let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
@@ -150,17 +163,24 @@ impl Capturing {
             Err(_) => return self.answer.send(Err(GONE.to_owned())).ok().and(None),
         };
         let mut anchor = Ok(None);
-        if let Lookup::Found { seq, .. } = store.stream(of)?.prev(self.anchor) {
+        if let Lookup::Found { seq, .. } = store.stream(of)?.prev(self.anchor.upto)
+            && (self.anchor.may_be_archived || seq > store.stream(of)?.archived_upto())
+        {
             match store.get(of, seq, |message| anchor = Ok(Some(Stamp { seq, time: message.time }))) {
                 Ok(Got::Message) => {}
                 Ok(Got::Later) => return (!self.answer.is_closed()).then_some(self),
+                Ok(Got::Unreadable(ReadError::Damaged(_))) => {
+                    (self.anchor.upto, self.stride) = (seq.saturating_sub(self.stride), self.stride.saturating_mul(2));
+                    return Some(self);
+                }
                 Ok(Got::Unreadable(error)) => anchor = Err(error.to_string()),
                 Ok(Got::Nothing) | Err(_) => anchor = Err(GONE.to_owned()),
             }
         }
+        let damaged = store.stream(of)?.damaged().collect();
         let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
         let Self { description, fingerprint, answer, .. } = *self;
-        let _ = answer.send(Ok(Capture { description, fingerprint, state, live, anchor, hold }));
+        let _ = answer.send(Ok(Capture { description, fingerprint, state, live, damaged, anchor, hold }));
         None
     }
 }
