@@ -66,7 +66,7 @@ pub(crate) struct Place {
     pub(crate) of: StreamId,
 }
 
-/// Which message is wanted as [`Capture::anchor`]: the last one up to a number, or an earlier one if that is damaged.
+/// Which message is wanted as [`Capture::anchor`]: the last one up to a number that is not damaged.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AnchorQuery {
     pub(crate) upto: u64,

@@ -19,6 +19,8 @@ const STEPS_MAX: usize = 32;
 const RETRIES_MAX: usize = STEPS_MAX / 2;
 /// After a failure, the next listing comes no later.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// So long after a failure no chunks are merged. An old message that the store cannot read must not keep the new ones out.
+const MERGE_PAUSE: Duration = Duration::from_secs(3600);
 /// So often one request finds out whether the archive still has the streams that do not change.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Progress is reported no more often while steps are under way, since that looks at all streams.
@@ -55,6 +57,7 @@ struct Tracked {
     /// It is in the queue, or has a step.
     is_busy: bool,
     failure: Option<String>,
+    failed_at: Option<Instant>,
 }
 
 /// For a step.
@@ -63,7 +66,7 @@ struct Order {
     /// The fingerprint, if the stream is behind.
     listed: Option<u64>,
     is_full: bool,
-    is_retry: bool,
+    may_merge: bool,
 }
 
 /// Of a step.
@@ -202,6 +205,7 @@ impl<'a> Scheduler<'a> {
                     chain: None,
                     is_busy: false,
                     failure: None,
+                    failed_at: None,
                 },
             };
             tracked.compare(begun);
@@ -228,9 +232,9 @@ impl<'a> Scheduler<'a> {
         let order = Order {
             listed: tracked.is_behind(self.listed_at).then_some(tracked.fingerprint),
             is_full: tracked.wants_full,
-            is_retry: tracked.failure.is_some(),
+            may_merge: tracked.failed_at.is_none_or(|at| at.elapsed() >= MERGE_PAUSE),
         };
-        self.retries += usize::from(order.is_retry);
+        self.retries += usize::from(tracked.failure.is_some());
         self.steps.spawn_local(async move {
             let mut outcome = Outcome { chain, was_full: order.is_full, ..Outcome::default() };
             outcome.failure = step(&context, &stream, order, &mut outcome).await.err();
@@ -247,6 +251,7 @@ impl<'a> Scheduler<'a> {
         (tracked.chain, tracked.covered) = (outcome.chain, outcome.covered.unwrap_or(tracked.covered));
         tracked.compare(self.listed_at);
         let failure = outcome.failure.map(|error| format!("{}: {error}", describe(&tracked.stream.identity)));
+        tracked.failed_at = failure.is_some().then(Instant::now).or(tracked.failed_at);
         tracked.failure = failure.map(|text| self.shared.note_failure(text));
         tracked.is_busy = tracked.failure.is_none() && tracked.is_behind(self.listed_at);
         self.queue.extend(tracked.is_busy.then_some(folder));
@@ -283,7 +288,7 @@ fn next_round(interval: Duration) -> Instant {
 async fn step(
     context: &Rc<Context>,
     stream: &Stream,
-    Order { listed, is_full, is_retry }: Order,
+    Order { listed, is_full, may_merge }: Order,
     outcome: &mut Outcome,
 ) -> Result<()> {
     // A write that has failed may have had its effect, so the chain is read again after one.
@@ -295,7 +300,7 @@ async fn step(
         chain.start_anew();
     }
     if listed.is_some() && listed != chain.fingerprint() {
-        outcome.covered = chain.step(context, stream, is_retry).await?;
+        outcome.covered = chain.step(context, stream, may_merge).await?;
     }
     let (chain, now) = (outcome.chain.insert(chain), now());
     if chain.expires_at.is_some_and(|at| at <= now) {

@@ -146,13 +146,12 @@ impl Chain {
         self.starts_anew = true;
     }
 
-    /// Writes a point. If that is complete, it has all from before the returned time. `is_retry` puts off the merging of chunks:
-    /// an old message that the store cannot read must not keep the new ones out.
+    /// Writes a point. If that is complete, it has all from before the returned time.
     pub(super) async fn step(
         &mut self,
         context: &Rc<Context>,
         stream: &Stream,
-        is_retry: bool,
+        may_merge: bool,
     ) -> Result<Option<Instant>> {
         let (archive, folder) = (&context.archive, &stream.folder);
         archive.prepare(&folder.source).await?;
@@ -166,7 +165,7 @@ impl Chain {
         }
         let begun = Instant::now();
         let (Capture { description, fingerprint, state, live, hold, .. }, captured_at, mut chunks) =
-            self.capture(context, stream, is_retry).await?;
+            self.capture(context, stream, may_merge).await?;
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
         let time = captured_at.max(self.newest.map_or(0, |name| name.time + 1));
         let mut point = Point {
@@ -223,21 +222,20 @@ impl Chain {
         &mut self,
         context: &Context,
         stream: &Stream,
-        is_retry: bool,
+        may_merge: bool,
     ) -> Result<(Capture, Time, Vec<Chunk>)> {
         let capture = async |after, anchor| {
             ask(&*context.shards, stream.shard, |answer| Task::Capture { place: stream.place, after, anchor, answer })
                 .await
         };
         if let Some(base @ Base { name, point, live, kinship }) = &self.base {
-            let merges = name.kind == PointKind::Complete && !is_retry;
+            let merges = name.kind == PointKind::Complete && may_merge;
             let kept = if merges { chunks_to_keep(&point.chunks, live) } else { point.chunks.clone() };
             let after = gaps(&kept, live).next().map_or(live.last(), |gap| gap.start() - 1);
             let upto = point.chunks.last().map_or(0, |chunk| chunk.last);
             let captured = capture(after, AnchorQuery { upto, may_be_archived: *kinship != Kinship::Known }).await?;
             let (captured_at, follows) = (now(), base.leads_to(context, &stream.folder, &captured).await);
-            let has_damage = captured.damaged.iter().any(|seqs| live.count(seqs.clone()) > 0);
-            if let Some(time) = self.complete_at.filter(|_| follows == Ok(false) || has_damage) {
+            if let Some(time) = self.complete_at.filter(|_| follows == Ok(false) || base.has_lost(&captured)) {
                 tracing::warn!(
                     "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
                     describe(&stream.identity),
@@ -268,6 +266,13 @@ impl Base {
             Kinship::Possible
         };
         Self { name, point, live, kinship }
+    }
+
+    /// Whether it has messages that the stream lacks, and has not removed.
+    fn has_lost(&self, Capture { description, damaged, live, .. }: &Capture) -> bool {
+        let copied_again = description.mirrors_from.filter(|from| from.time > self.name.time);
+        let copied_again = copied_again.map(|from| from.seq + 1..=self.live.last()).filter(|seqs| !seqs.is_empty());
+        damaged.iter().chain(&copied_again).any(|seqs| self.live.count(seqs.clone()) > live.count(seqs.clone()))
     }
 
     /// Whether the stream has come from here. If the last message that both have is the same, all before it are.

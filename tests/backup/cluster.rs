@@ -123,3 +123,33 @@ fn a_restore_begins_again_when_another_server_has_ended_with_its_data() {
     assert!(said.contains("it is sent again") && !said.contains("no answer"), "{said}");
     assert_eq!(caller.expect("STREAM.INFO.S", &Value::Null)["state"]["messages"], 10);
 }
+
+#[test]
+fn a_mirror_that_cannot_copy_again_all_that_it_has_lost_is_named() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(""));
+    let mut caller = cluster.caller(0);
+    caller.expect("STREAM.CREATE.O", &json!({"name": "O", "num_replicas": 3}));
+    caller.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}, "storage": "memory"}));
+    let await_copies = |caller: &mut Caller, count: u64| {
+        wait_until("they are copied", ELECTION, || {
+            let state = caller.request("STREAM.INFO.M", &Value::Null)["state"].take();
+            state["last_seq"] == 3 && state["messages"] == count
+        });
+    };
+    (0..3).for_each(|nth| _ = caller.store("O", &nth.to_string()));
+    await_copies(&mut caller, 3);
+    caller.expect("STREAM.PURGE.O", &json!({"keep": 1}));
+    back_up(&cluster[0]);
+
+    // No point sees it empty.
+    let holder = cluster.await_leader("M");
+    let with_backup = cluster.settings(holder).top.clone();
+    cluster.settings(holder).top = with_backup.replace(&archive.block(""), "");
+    cluster.restart(holder);
+    await_copies(&mut cluster.caller(holder), 1);
+    cluster.settings(holder).top = with_backup;
+    cluster.reload(holder);
+    back_up(&cluster[holder]);
+    assert!(archive.run("backup list --stream M", 0).contains("it has lost changes"));
+}

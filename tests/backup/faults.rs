@@ -194,7 +194,7 @@ fn a_restore_names_the_point_with_the_messages_that_a_start_has_found_damaged() 
     back_up(&origin.server);
     let said = archive.run("backup list --stream S", 0);
     let time = said.split_once("--at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
-    assert_eq!(archive.restored(&format!("--at {time}")).contents("S"), whole);
+    assert_eq!(archive.restored(&format!("--stream S --at {time}")).contents("S"), whole);
 }
 
 #[test]

@@ -42,6 +42,7 @@ impl Home {
         Some(Description {
             created: entry.shown_created(),
             since: entry.recorded.restored.unwrap_or(entry.created),
+            mirrors_from: entry.intake.sourcers.mirrors_from,
             config: serde_json::to_vec(&self.archived_config(context, of)).expect(PLAIN),
             positions: serde_json::to_vec(&positions).expect(PLAIN),
             items: Box::new(consumers.chain(records.flatten())),

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeInclusive};
+use std::task::Poll;
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -24,6 +25,8 @@ const PAGE_PLACES: usize = 512;
 /// What is copied out in one turn, with so many bytes more for each message.
 const TURN_BYTES: usize = 256 << 10;
 const MESSAGE_BYTES: usize = 64;
+/// Damaged messages that a capture passes in one turn.
+const DAMAGED_MAX: usize = 256;
 /// How often a task is tried that waits for a commit or a read.
 const POLL_NS: i64 = 1_000_000;
 pub(super) const GONE: &str = "it is no longer served here";
@@ -58,8 +61,6 @@ struct Capturing {
     fingerprint: u64,
     after: u64,
     anchor: AnchorQuery,
-    /// How far the anchor goes back from a damaged message. It doubles, since a whole segment may be lost.
-    stride: u64,
     query: StateQuery,
     answer: Answer<Capture>,
 }
@@ -97,15 +98,7 @@ impl Exports {
                 else {
                     return drop(answer.send(Err(GONE.to_owned())));
                 };
-                let job = Capturing {
-                    description,
-                    fingerprint,
-                    after,
-                    anchor,
-                    stride: 1,
-                    query: StateQuery::default(),
-                    answer,
-                };
+                let job = Capturing { description, fingerprint, after, anchor, query: StateQuery::default(), answer };
                 self.jobs.push_back((place, Job::Capture(Box::new(job))));
             }
             Task::Live(place, answer) => {
@@ -162,26 +155,33 @@ impl Capturing {
             Ok(None) => return (!self.answer.is_closed()).then_some(self),
             Err(_) => return self.answer.send(Err(GONE.to_owned())).ok().and(None),
         };
-        let mut anchor = Ok(None);
-        if let Lookup::Found { seq, .. } = store.stream(of)?.prev(self.anchor.upto)
-            && (self.anchor.may_be_archived || seq > store.stream(of)?.archived_upto())
-        {
-            match store.get(of, seq, |message| anchor = Ok(Some(Stamp { seq, time: message.time }))) {
-                Ok(Got::Message) => {}
-                Ok(Got::Later) => return (!self.answer.is_closed()).then_some(self),
-                Ok(Got::Unreadable(ReadError::Damaged(_))) => {
-                    (self.anchor.upto, self.stride) = (seq.saturating_sub(self.stride), self.stride.saturating_mul(2));
-                    return Some(self);
-                }
-                Ok(Got::Unreadable(error)) => anchor = Err(error.to_string()),
-                Ok(Got::Nothing) | Err(_) => anchor = Err(GONE.to_owned()),
-            }
-        }
+        let Poll::Ready(anchor) = self.find_anchor(store, of) else {
+            return (!self.answer.is_closed()).then_some(self);
+        };
         let damaged = store.stream(of)?.damaged().collect();
         let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
         let Self { description, fingerprint, answer, .. } = *self;
         let _ = answer.send(Ok(Capture { description, fingerprint, state, live, damaged, anchor, hold }));
         None
+    }
+
+    fn find_anchor(&mut self, store: &mut Store, of: StreamId) -> Poll<Result<Option<Stamp>, String>> {
+        for _ in 0..DAMAGED_MAX {
+            let found = store.stream(of).map(|stream| (stream.prev(self.anchor.upto), stream.archived_upto()));
+            let seq = match found {
+                Some((Lookup::Found { seq, .. }, archived)) if self.anchor.may_be_archived || seq > archived => seq,
+                _ => return Poll::Ready(Ok(None)),
+            };
+            let mut stamp = None;
+            match store.get(of, seq, |message| stamp = Some(Stamp { seq, time: message.time })) {
+                Ok(Got::Message) => return Poll::Ready(Ok(stamp)),
+                Ok(Got::Later) => break,
+                Ok(Got::Unreadable(ReadError::Damaged(_))) => self.anchor.upto = seq - 1,
+                Ok(Got::Unreadable(error)) => return Poll::Ready(Err(error.to_string())),
+                Ok(Got::Nothing) | Err(_) => return Poll::Ready(Err(GONE.to_owned())),
+            }
+        }
+        Poll::Pending
     }
 }
 
