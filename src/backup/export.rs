@@ -70,8 +70,8 @@ pub(crate) struct Place {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AnchorQuery {
     pub(crate) upto: u64,
-    /// Otherwise there is none if tiering has moved it.
-    pub(crate) may_be_archived: bool,
+    /// Otherwise there is none if the last one is damaged, or tiering has moved it.
+    pub(crate) is_required: bool,
 }
 
 /// Changes whenever a stream of a cluster comes or goes.

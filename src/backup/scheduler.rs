@@ -19,8 +19,9 @@ const STEPS_MAX: usize = 32;
 const RETRIES_MAX: usize = STEPS_MAX / 2;
 /// After a failure, the next listing comes no later.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// So long after a failure no chunks are merged. An old message that the store cannot read must not keep the new ones out.
-const MERGE_PAUSE: Duration = Duration::from_secs(3600);
+/// So many steps merge no chunks after one that might have, and has failed. An old message that the store cannot read must not keep the
+/// new ones out. It is a count, since each of those points is longer than the last.
+const MERGE_PAUSE_STEPS: u32 = 64;
 /// So often one request finds out whether the archive still has the streams that do not change.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Progress is reported no more often while steps are under way, since that looks at all streams.
@@ -57,7 +58,8 @@ struct Tracked {
     /// It is in the queue, or has a step.
     is_busy: bool,
     failure: Option<String>,
-    failed_at: Option<Instant>,
+    /// What is left of [`MERGE_PAUSE_STEPS`].
+    merge_pause: u32,
 }
 
 /// For a step.
@@ -205,7 +207,7 @@ impl<'a> Scheduler<'a> {
                     chain: None,
                     is_busy: false,
                     failure: None,
-                    failed_at: None,
+                    merge_pause: 0,
                 },
             };
             tracked.compare(begun);
@@ -232,7 +234,7 @@ impl<'a> Scheduler<'a> {
         let order = Order {
             listed: tracked.is_behind(self.listed_at).then_some(tracked.fingerprint),
             is_full: tracked.wants_full,
-            may_merge: tracked.failed_at.is_none_or(|at| at.elapsed() >= MERGE_PAUSE),
+            may_merge: tracked.merge_pause == 0,
         };
         self.retries += usize::from(tracked.failure.is_some());
         self.steps.spawn_local(async move {
@@ -251,7 +253,8 @@ impl<'a> Scheduler<'a> {
         (tracked.chain, tracked.covered) = (outcome.chain, outcome.covered.unwrap_or(tracked.covered));
         tracked.compare(self.listed_at);
         let failure = outcome.failure.map(|error| format!("{}: {error}", describe(&tracked.stream.identity)));
-        tracked.failed_at = failure.is_some().then(Instant::now).or(tracked.failed_at);
+        let new_pause = if failure.is_some() { MERGE_PAUSE_STEPS } else { 0 };
+        tracked.merge_pause = tracked.merge_pause.checked_sub(1).unwrap_or(new_pause);
         tracked.failure = failure.map(|text| self.shared.note_failure(text));
         tracked.is_busy = tracked.failure.is_none() && tracked.is_behind(self.listed_at);
         self.queue.extend(tracked.is_busy.then_some(folder));

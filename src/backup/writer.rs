@@ -233,7 +233,7 @@ impl Chain {
             let kept = if merges { chunks_to_keep(&point.chunks, live) } else { point.chunks.clone() };
             let after = gaps(&kept, live).next().map_or(live.last(), |gap| gap.start() - 1);
             let upto = point.chunks.last().map_or(0, |chunk| chunk.last);
-            let captured = capture(after, AnchorQuery { upto, may_be_archived: *kinship != Kinship::Known }).await?;
+            let captured = capture(after, AnchorQuery { upto, is_required: *kinship != Kinship::Known }).await?;
             let (captured_at, follows) = (now(), base.leads_to(context, &stream.folder, &captured).await);
             if let Some(time) = self.complete_at.filter(|_| follows == Ok(false) || base.has_lost(&captured)) {
                 tracing::warn!(

@@ -169,14 +169,14 @@ impl Capturing {
         for _ in 0..DAMAGED_MAX {
             let found = store.stream(of).map(|stream| (stream.prev(self.anchor.upto), stream.archived_upto()));
             let seq = match found {
-                Some((Lookup::Found { seq, .. }, archived)) if self.anchor.may_be_archived || seq > archived => seq,
+                Some((Lookup::Found { seq, .. }, archived)) if self.anchor.is_required || seq > archived => seq,
                 _ => return Poll::Ready(Ok(None)),
             };
             let mut stamp = None;
             match store.get(of, seq, |message| stamp = Some(Stamp { seq, time: message.time })) {
                 Ok(Got::Message) => return Poll::Ready(Ok(stamp)),
                 Ok(Got::Later) => break,
-                Ok(Got::Unreadable(ReadError::Damaged(_))) => self.anchor.upto = seq - 1,
+                Ok(Got::Unreadable(ReadError::Damaged(_))) if self.anchor.is_required => self.anchor.upto = seq - 1,
                 Ok(Got::Unreadable(error)) => return Poll::Ready(Err(error.to_string())),
                 Ok(Got::Nothing) | Err(_) => return Poll::Ready(Err(GONE.to_owned())),
             }
