@@ -19,6 +19,8 @@ const FIRST_WINDOW_BYTES: usize = 2 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// What is sent ahead of the answers, so that a distant server need not wait for the next chunk.
 const WINDOW_BYTES_MAX: usize = 2 << 20;
+/// A window has at least so many chunks, so that some are under way while the answer to one is.
+const WINDOW_CHUNKS: usize = 4;
 /// What a shorter chunk counts as. The server takes only so many of them.
 const COUNTED_BYTES_MIN: usize = 1 << 10;
 /// The window shrinks if an answer takes so much longer than the quickest. Restores share a connection, and Leat gives up one that is
@@ -90,7 +92,8 @@ impl<'a> Restore<'a> {
     /// A failure may be that of earlier bytes.
     pub(crate) async fn send(&mut self, mut rest: &[u8], limit: Duration) -> Result<()> {
         while !rest.is_empty() {
-            let length_max = chunk_bytes(self.target).min(rest.len());
+            let share = (self.window_bytes / WINDOW_CHUNKS).max(COUNTED_BYTES_MIN);
+            let length_max = chunk_bytes(self.target).min(share).min(rest.len());
             let left_bytes_max = self.window_bytes.saturating_sub(length_max.max(COUNTED_BYTES_MIN));
             let (length, bytes) = if self.await_answers(left_bytes_max, limit).await? {
                 // The answers have changed the window.
@@ -153,8 +156,12 @@ impl<'a> Restore<'a> {
             let taken = self.answered_at - sent_at;
             self.quickest_answer = self.quickest_answer.min(taken);
             let is_quick = taken < self.quickest_answer + DELAY_MAX;
-            self.window_bytes =
-                if is_quick { WINDOW_BYTES_MAX.min(self.window_bytes + bytes) } else { self.window_bytes / 2 };
+            // A window of answers doubles it, or halves it.
+            self.window_bytes = if is_quick {
+                WINDOW_BYTES_MAX.min(self.window_bytes + bytes)
+            } else {
+                self.window_bytes.saturating_sub(bytes / 2)
+            };
             if !answer.is_empty() {
                 self.check(&answer)?;
             }
