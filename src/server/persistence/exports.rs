@@ -25,7 +25,7 @@ const PAGE_PLACES: usize = 512;
 /// What is copied out in one turn, with so many bytes more for each message.
 const TURN_BYTES: usize = 256 << 10;
 const MESSAGE_BYTES: usize = 64;
-/// Damaged messages that a capture passes in one turn.
+/// Damaged stretches that a capture passes in one turn.
 const DAMAGED_MAX: usize = 256;
 /// How often a task is tried that waits for a commit or a read.
 const POLL_NS: i64 = 1_000_000;
@@ -176,7 +176,9 @@ impl Capturing {
             match store.get(of, seq, |message| stamp = Some(Stamp { seq, time: message.time })) {
                 Ok(Got::Message) => return Poll::Ready(Ok(stamp)),
                 Ok(Got::Later) => break,
-                Ok(Got::Unreadable(ReadError::Damaged(_))) if self.anchor.is_required => self.anchor.upto = seq - 1,
+                Ok(Got::Unreadable(ReadError::Damaged(_))) if self.anchor.is_required => {
+                    self.anchor.upto = store.reader().first_damaged(of, seq) - 1;
+                }
                 Ok(Got::Unreadable(error)) => return Poll::Ready(Err(error.to_string())),
                 Ok(Got::Nothing) | Err(_) => return Poll::Ready(Err(GONE.to_owned())),
             }

@@ -381,6 +381,13 @@ impl Stream {
         back.last().map_or(seq, |at| at.entry.first_seq.max(low))..=forth.last().map_or(seq, |at| at.upto.min(high))
     }
 
+    /// The first number in the log that shares an index entry with `seq`.
+    #[must_use]
+    pub(crate) fn first_of_entry(&self, seq: u64) -> u64 {
+        let first = self.places.index.stretch(seq).map_or(seq, |stretch| stretch.entry.first_seq);
+        first.max(self.archived_upto() + 1).min(seq)
+    }
+
     /// The last message that shares an index entry with `seq`.
     #[must_use]
     pub(crate) fn last_of_entry(&self, seq: u64) -> u64 {

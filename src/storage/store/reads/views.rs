@@ -263,6 +263,14 @@ impl Reader<'_> {
         Ok(hand_over(&fetched, seq, take))
     }
 
+    /// The number from which on all messages up to `seq`, which is damaged, are known to be so.
+    pub(crate) fn first_damaged(&mut self, of: StreamId, seq: u64) -> u64 {
+        let first = self.streams.stream(of).map(|stream| stream.next(stream.first_of_entry(seq)));
+        let Some(Lookup::Found { seq: first, block }) = first else { return seq };
+        let fetched = self.fetch_as(Pattern::Point, of, first, block.position, None, Wake::Stream(of));
+        if matches!(fetched, Fetched::Lost(Some(last)) if last >= seq) { first.min(seq) } else { seq }
+    }
+
     /// Holds these messages of a stream, which are ascending, as far as they are there. The reader stops once it has had
     /// `bytes_max` of subjects, headers and payloads.
     pub(crate) fn hold(&mut self, of: StreamId, seqs: &[u64], bytes_max: u64) -> Option<Hold> {
