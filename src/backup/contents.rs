@@ -37,7 +37,7 @@ pub(crate) struct Contents<'a> {
     content: Vec<u8>,
     taken: usize,
     messages: u64,
-    /// That of the last one. The chunks of a [rewound](super::rewind) stream overlap.
+    /// That of the last one. The objects of chunks may overlap.
     last_seq: u64,
 }
 

@@ -127,8 +127,16 @@ pub(crate) struct Messages {
 pub(crate) struct Slice {
     pub(crate) hold: Hold,
     pub(crate) messages: Messages,
-    /// No more of the numbers follow.
-    pub(crate) is_last: bool,
+    pub(crate) rest: Rest,
+}
+
+/// What follows a [`Slice`] among the numbers that were asked for.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Rest {
+    More,
+    Nothing,
+    /// The message with this number, and why the store cannot read it.
+    Unreadable(u64, String),
 }
 
 pub(super) async fn ask<T>(shards: &dyn Shards, shard: usize, task: impl FnOnce(Answer<T>) -> Task) -> Result<T> {

@@ -28,6 +28,7 @@
 //! Segments are not copied, since they mix streams, differ between replicas, and are rewritten by cleaning.
 
 pub(crate) mod archive;
+mod base;
 pub(crate) mod catalog;
 pub(crate) mod contents;
 mod expiry;
@@ -41,6 +42,7 @@ mod sweeper;
 mod sweeps;
 mod thread;
 pub(crate) mod tiering;
+mod uploads;
 mod writer;
 
 use std::time::{SystemTime, UNIX_EPOCH};

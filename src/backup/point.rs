@@ -44,7 +44,7 @@ pub(crate) struct Point {
     /// See [`Listed::fingerprint`](super::export::Listed::fingerprint).
     #[prost(fixed64, tag = 9)]
     pub(super) fingerprint: u64,
-    /// Ascending. Each has the messages of its range that were there when it was written.
+    /// Ascending. Each has the messages of its range that were there when it was written, and perhaps earlier ones.
     #[prost(message, repeated, tag = 10)]
     pub(super) chunks: Vec<Chunk>,
     /// They have its [items](crate::storage::shared::Item), in order.
@@ -58,6 +58,9 @@ pub(crate) struct Point {
     /// See [`Description::since`](crate::storage::shared::Description::since).
     #[prost(int64, optional, tag = 14)]
     pub(super) since: Option<Time>,
+    /// Of a partial point of a full backup: the chunks from this number on are still to be written again.
+    #[prost(uint64, optional, tag = 16)]
+    pub(super) rewrite_from: Option<u64>,
 }
 
 /// One in the folder `data`.
@@ -86,6 +89,9 @@ pub(super) struct Chunk {
     pub(super) last: u64,
     #[prost(uint64, tag = 4)]
     pub(super) count: u64,
+    /// The store could not read its first message, so it is not merged.
+    #[prost(bool, tag = 5)]
+    pub(super) is_pinned: bool,
 }
 
 impl Object {
@@ -130,10 +136,11 @@ impl Point {
 /// The chunks that the next point takes over. The messages of the others are written again, into fewer and fuller ones.
 pub(super) fn chunks_to_keep(chunks: &[Chunk], live: &Live) -> Vec<Chunk> {
     let counts = Vec::from_iter(chunks.iter().map(|chunk| live.count(chunk.seqs())));
-    let mut is_rewritten = Vec::from_iter(chunks.iter().zip(&counts).map(|(it, left)| left * SPARSE_PARTS <= it.count));
+    let is_sparse = |(chunk, left): (&Chunk, &u64)| !chunk.is_pinned && left * SPARSE_PARTS <= chunk.count;
+    let mut is_rewritten = Vec::from_iter(chunks.iter().zip(&counts).map(is_sparse));
     for (smaller, limit) in [0].into_iter().chain(CLASS_BYTES).zip(CLASS_BYTES) {
         let mut start = 0;
-        for run in chunks.split(|chunk| chunk.object.bytes >= limit) {
+        for run in chunks.split(|chunk| chunk.is_pinned || chunk.object.bytes >= limit) {
             if run.iter().filter(|chunk| chunk.object.bytes >= smaller).count() >= MERGE_COUNT {
                 is_rewritten[start..][..run.len()].fill(true);
             }
@@ -150,7 +157,7 @@ pub(super) fn chunks_to_keep(chunks: &[Chunk], live: &Live) -> Vec<Chunk> {
 }
 
 /// The ranges with messages that none of these chunks has, ascending.
-pub(super) fn gaps<'a>(chunks: &'a [Chunk], live: &'a Live) -> impl Iterator<Item = RangeInclusive<u64>> + 'a {
+pub(super) fn missing<'a>(chunks: &'a [Chunk], live: &'a Live) -> impl Iterator<Item = RangeInclusive<u64>> + 'a {
     let starts = [1].into_iter().chain(chunks.iter().map(|chunk| chunk.last + 1));
     let ends = chunks.iter().map(|chunk| chunk.first - 1).chain([live.last()]);
     starts.zip(ends).map(|(start, end)| start..=end).filter(|gap| live.count(gap.clone()) > 0)
@@ -163,7 +170,7 @@ mod tests {
     fn chunk(seqs: RangeInclusive<u64>, live: &Live, message_bytes: u64) -> Chunk {
         let count = live.count(seqs.clone());
         let object = Object { bytes: count * message_bytes, ..Object::default() };
-        Chunk { object, first: *seqs.start(), last: *seqs.end(), count }
+        Chunk { object, first: *seqs.start(), last: *seqs.end(), count, is_pinned: false }
     }
 
     #[test]
@@ -173,7 +180,7 @@ mod tests {
             for last in 1..=5_000 {
                 let live = Live::of(1..=last, &[]);
                 chunks = chunks_to_keep(&chunks, &Live::of(1..=last - 1, &[]));
-                let new = Vec::from_iter(gaps(&chunks, &live).map(|gap| chunk(gap, &live, message_bytes)));
+                let new = Vec::from_iter(missing(&chunks, &live).map(|gap| chunk(gap, &live, message_bytes)));
                 written += new.iter().map(|chunk| chunk.object.bytes).sum::<u64>();
                 chunks.extend(new);
                 chunks.sort_by_key(|chunk| chunk.first);
@@ -189,6 +196,6 @@ mod tests {
         let chunks = [1..=100, 101..=200, 201..=300].map(|seqs| chunk(seqs, &Live::of(1..=300, &[]), 100));
         let live = Live::of(50..=310, &[101..=190]);
         let kept = chunks_to_keep(&chunks, &live);
-        assert_eq!(Vec::from_iter(gaps(&kept, &live)), [101..=200, 301..=310]);
+        assert_eq!(Vec::from_iter(missing(&kept, &live)), [101..=200, 301..=310]);
     }
 }

@@ -19,8 +19,8 @@ const STEPS_MAX: usize = 32;
 const RETRIES_MAX: usize = STEPS_MAX / 2;
 /// After a failure, the next listing comes no later.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// So many steps merge no chunks after one that might have, and has failed. An old message that the store cannot read must not keep the
-/// new ones out. It is a count, since each of those points is longer than the last.
+/// So many steps merge no chunks after one that might have, and has failed. An old message that the store takes too long to read must not
+/// keep the new ones out. It is a count, since each of those points is longer than the last.
 const MERGE_PAUSE_STEPS: u32 = 64;
 /// So often one request finds out whether the archive still has the streams that do not change.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(3600);
@@ -300,7 +300,7 @@ async fn step(
         None => Chain::load(context, stream).await?,
     };
     if is_full {
-        chain.start_anew();
+        chain.request_full();
     }
     if listed.is_some() && listed != chain.fingerprint() {
         outcome.covered = chain.step(context, stream, may_merge).await?;

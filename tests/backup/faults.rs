@@ -110,7 +110,7 @@ fn numbers_that_a_restored_volume_gives_again_are_written_again() {
     origin.fill("S", 1, 10);
     assert_eq!(try_back_up(&origin.server, &["--full"]).code, Some(0));
     let said = archive.run(&format!("restore --server {}", origin.server.url()), 0);
-    let time = said.split_once("--at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
+    let time = named_time(&said);
     assert!(archive.run("backup list", 0).contains(&format!("--at {time}")));
     assert_eq!(archive.restored(&format!("--at {time}")).contents("S"), lost);
 }
@@ -166,26 +166,46 @@ fn a_full_backup_needs_no_object_that_cannot_be_read() {
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
 }
 
+/// The text of a message that [`Origin::damage`] spoils.
+const DOOMED: &str = "to be damaged";
+
+impl Origin {
+    /// Stores [`DOOMED`] in `S`, and makes a backup.
+    fn store_doomed(&mut self) {
+        self.api.ask("S", DOOMED);
+        // Damage at the end of the log would pass for a write that was cut short.
+        self.create("LATER", &json!({}));
+        self.fill("LATER", 5, 10);
+        back_up(&self.server);
+    }
+
+    /// Does that between the end by `signal` and a start.
+    fn damage(&mut self, signal: i32) {
+        self.server.signal(signal);
+        self.server.wait_exit(TIMEOUT).expect("it ends");
+        for path in files_below(&self.server.dir().join("store")) {
+            if let Some(at) = memchr::memmem::find(&fs::read(&path).expect("a file"), DOOMED.as_bytes()) {
+                let file = fs::File::options().write(true).open(&path);
+                file.and_then(|file| file.write_all_at(b"#", at as u64)).expect("it can be written");
+            }
+        }
+        self.restart();
+    }
+}
+
 /// A server that `signal` has ended, and whose second message of `S` is damaged since. Also returns what its backup has of `S`.
 fn damaged_after(signal: i32) -> (Archive, Origin, Vec<Value>) {
-    const TEXT: &str = "to be damaged";
     let (archive, mut origin) = Origin::backed_up(1, 10);
-    origin.api.ask("S", TEXT);
-    // Damage at the end of the log would pass for a write that was cut short.
-    origin.create("LATER", &json!({}));
-    origin.fill("LATER", 5, 10);
-    back_up(&origin.server);
+    origin.store_doomed();
     let whole = origin.contents("S");
-    origin.server.signal(signal);
-    origin.server.wait_exit(TIMEOUT).expect("it ends");
-    for path in files_below(&origin.server.dir().join("store")) {
-        if let Some(at) = memchr::memmem::find(&fs::read(&path).expect("a file"), TEXT.as_bytes()) {
-            let file = fs::File::options().write(true).open(&path);
-            file.and_then(|file| file.write_all_at(b"#", at as u64)).expect("it can be written");
-        }
-    }
-    origin.restart();
+    origin.damage(signal);
     (archive, origin, whole)
+}
+
+/// The time behind `--at` in what a command has said.
+#[track_caller]
+fn named_time(said: &str) -> &str {
+    said.split_once("--at ").and_then(|(_, rest)| rest.split(' ').next()).expect(said)
 }
 
 #[test]
@@ -193,8 +213,25 @@ fn a_restore_names_the_point_with_the_messages_that_a_start_has_found_damaged() 
     let (archive, origin, whole) = damaged_after(libc::SIGKILL);
     back_up(&origin.server);
     let said = archive.run("backup list --stream S", 0);
-    let time = said.split_once("--at ").and_then(|(_, rest)| rest.split(' ').next()).expect(&said);
-    assert_eq!(archive.restored(&format!("--stream S --at {time}")).contents("S"), whole);
+    assert_eq!(archive.restored(&format!("--stream S --at {}", named_time(&said))).contents("S"), whole);
+}
+
+#[test]
+fn a_full_backup_of_several_steps_keeps_only_the_object_with_a_damaged_message() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let text = "x".repeat(1_000_000);
+    (0..280).for_each(|_| assert_eq!(origin.api.ask("S", &text)["error"], Value::Null));
+    back_up(&origin.server);
+    let former = archive.objects("data");
+    origin.store_doomed();
+    origin.damage(libc::SIGTERM);
+    former.iter().for_each(|path| fs::remove_file(path).unwrap());
+
+    let failed = try_back_up(&origin.server, &["--full"]);
+    assert!(failed.code == Some(1) && failed.stderr.contains("message 282 is damaged"), "{}", failed.stderr);
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    assert!(archive.run("backup verify --stream S", 0).contains("283 messages"));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::objects::{Packer, Vault};
 use super::reads::Indexes;
 use super::{Led, ReadSender, Surveyed, TierTask, anchor, garbage};
-use crate::backup::export::{Messages, Place, Slice, Task, ask, read_message};
+use crate::backup::export::{Messages, Place, Rest, Slice, Task, ask, read_message};
 use crate::backup::names::{Folder, Source};
 use crate::backup::sweeps::Sweeps;
 use crate::backup::thread::{Progress, Shared};
@@ -289,9 +289,9 @@ async fn write(
     };
     let vault = Vault::of(&folder)?;
     anchor::require(&context.archive, &vault.folder).await?;
-    let (mut packer, mut rest) = (Packer::new(&vault, &plan.object), Some((hold, Messages::default())));
-    'packing: while let Some((hold, empty)) = rest.take() {
-        let Slice { hold, mut messages, is_last } =
+    let (mut packer, mut next) = (Packer::new(&vault, &plan.object), Some((hold, Messages::default())));
+    'packing: while let Some((hold, empty)) = next.take() {
+        let Slice { hold, mut messages, rest } =
             ask(shards, shard, |answer| Task::Read(place, hold, 0..=u64::MAX, empty, answer)).await?;
         let reader = &mut Reader::new(&messages.bytes);
         while !reader.rest().is_empty() {
@@ -302,7 +302,11 @@ async fn write(
             packer.add(&message)?;
         }
         messages.clear();
-        rest = (!is_last).then_some((hold, messages));
+        next = match rest {
+            Rest::More => Some((hold, messages)),
+            Rest::Nothing => None,
+            Rest::Unreadable(_, why) => return Err(Error::Failed(why)),
+        };
     }
     if plan.is_void() {
         return Ok(Done::All);

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::tiers::Tiers;
 use crate::backup::export::{
-    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Place, SLICE_BYTES, Slice, Task, Version,
+    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Place, Rest, SLICE_BYTES, Slice, Task, Version,
 };
 use crate::backup::names::{Protocol, Source};
 use crate::base::clock::Clock;
@@ -190,16 +190,17 @@ impl Capturing {
 impl Reading {
     /// Returns itself if it has to wait, or if nothing is `left` of the turn.
     fn attempt(mut self: Box<Self>, store: &mut Store, left: &mut usize) -> Option<Box<Self>> {
-        let is_last = loop {
-            let is_last = self.hold.next_seq().is_none_or(|seq| seq > *self.seqs.end());
-            if is_last || self.messages.bytes.len() >= self.full_at {
-                break Ok(is_last);
+        let rest = loop {
+            let Some(seq) = self.hold.next_seq().filter(|seq| seq <= self.seqs.end()) else { break Ok(Rest::Nothing) };
+            if self.messages.bytes.len() >= self.full_at {
+                break Ok(Rest::More);
             }
             let before = self.messages.bytes.len();
             match store.reader().next_held(&mut self.hold, |message| self.messages.push(message)) {
                 Ok(Got::Message) => *left = left.saturating_sub(self.messages.bytes.len() - before + MESSAGE_BYTES),
                 Ok(Got::Later) => return (!self.answer.is_closed()).then_some(self),
-                Ok(Got::Unreadable(error)) => break Err(error.to_string()),
+                Ok(Got::Unreadable(error @ ReadError::Evicted)) => break Err(error.to_string()),
+                Ok(Got::Unreadable(error)) => break Ok(Rest::Unreadable(seq, error.to_string())),
                 Ok(Got::Nothing) | Err(_) => break Err(GONE.to_owned()),
             }
             if *left == 0 {
@@ -207,7 +208,7 @@ impl Reading {
             }
         };
         let Self { hold, messages, answer, .. } = *self;
-        let _ = answer.send(is_last.map(|is_last| Slice { hold, messages, is_last }));
+        let _ = answer.send(rest.map(|rest| Slice { hold, messages, rest }));
         None
     }
 }

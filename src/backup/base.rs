@@ -1,0 +1,87 @@
+//! The point that the next one builds on, and how it relates to the stream as that is now.
+
+use super::export::{AnchorQuery, Capture, read_message};
+use super::names::{Folder, PointKind, PointName};
+use super::point::Point;
+use super::writer::Context;
+use super::{Error, Result};
+use crate::base::clock::Time;
+use crate::storage::log::format::varint::Reader;
+use crate::storage::stream::{Live, Stamp};
+
+pub(super) struct Base {
+    pub(super) name: PointName,
+    pub(super) point: Point,
+    pub(super) live: Live,
+    kinship: Kinship,
+}
+
+/// What is known of whether a stream has come from a point. Volumes that were restored give one number to several messages, in any order
+/// of time, and may have removed others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kinship {
+    /// It was written here, or the stream has been seen with the same last number and time.
+    Known,
+    /// The numbers allow it.
+    Possible,
+    /// The stream lacks numbers of the point, or has messages that were gone there. Its fingerprint may be the same nevertheless.
+    Excluded,
+}
+
+impl Base {
+    pub(super) fn written(name: PointName, point: Point, live: Live) -> Self {
+        Self { name, point, live, kinship: Kinship::Known }
+    }
+
+    /// With what [`Task::Live`](super::export::Task::Live) says of the stream.
+    pub(super) fn read(name: PointName, point: Point, live: Live, (present, last_time): (Live, Option<Time>)) -> Self {
+        let kinship = if !present.may_follow(&live) {
+            Kinship::Excluded
+        } else if (present.last(), last_time) == (live.last(), point.last_time) {
+            Kinship::Known
+        } else {
+            Kinship::Possible
+        };
+        Self { name, point, live, kinship }
+    }
+
+    /// A stream that is listed with it needs no point.
+    pub(super) fn fingerprint(&self) -> Option<u64> {
+        (self.name.kind == PointKind::Complete && self.kinship != Kinship::Excluded).then_some(self.point.fingerprint)
+    }
+
+    /// What [`Base::leads_to`] needs of a capture.
+    pub(super) fn anchor_query(&self) -> AnchorQuery {
+        let upto = self.point.chunks.last().map_or(0, |chunk| chunk.last);
+        AnchorQuery { upto, is_required: self.kinship != Kinship::Known }
+    }
+
+    /// Whether it has messages that the stream lacks, and may not have removed.
+    pub(super) fn has_lost(&self, Capture { description, damaged, live, .. }: &Capture) -> bool {
+        let passed_over = description.mirrors_from.filter(|from| from.time > self.name.time);
+        let passed_over = passed_over.map(|from| from.seq + 1..=self.live.last()).filter(|seqs| !seqs.is_empty());
+        damaged.iter().chain(&passed_over).any(|seqs| self.live.count(seqs.clone()) > live.count(seqs.clone()))
+    }
+
+    /// Whether the stream has come from here. If the last message that both have is the same, all before it are.
+    pub(super) async fn leads_to(&self, context: &Context, folder: &Folder, captured: &Capture) -> Result<bool> {
+        if !captured.live.may_follow(&self.live) {
+            return Ok(false);
+        }
+        if self.kinship == Kinship::Known {
+            // A replica may have begun again with its group, but the backup does not wait for a read to rule that out.
+            return Ok(!matches!(captured.anchor, Ok(Some(anchor)) if Some(anchor.time) > self.point.last_time));
+        }
+        let Some(Stamp { seq, time }) = captured.anchor.clone().map_err(Error::Failed)? else { return Ok(true) };
+        if seq == self.live.last() && Some(time) == self.point.last_time {
+            return Ok(true);
+        }
+        let lacking = || Error::Missing(format!("message {seq} of {folder}"));
+        let chunk = self.point.chunks.iter().find(|chunk| chunk.seqs().contains(&seq)).ok_or_else(lacking)?;
+        let _buffer = context.buffer().await;
+        let content = context.archive.data(folder, &chunk.object).await?;
+        let mut reader = Reader::new(&content);
+        let archived = std::iter::from_fn(|| read_message(&mut reader).ok()).find(|message| message.seq == seq);
+        Ok(archived.ok_or_else(lacking)?.time == time)
+    }
+}
