@@ -7,6 +7,7 @@ use super::writer::Context;
 use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::Reader;
+use crate::storage::shared::Gaps;
 use crate::storage::stream::{Live, Stamp};
 
 pub(super) struct Base {
@@ -57,9 +58,9 @@ impl Base {
     }
 
     /// Whether it has messages that the stream lacks, and may not have removed.
-    pub(super) fn has_lost(&self, Capture { description, damaged, live, .. }: &Capture) -> bool {
-        let passed_over = description.mirrors_from.filter(|from| from.time > self.name.time);
-        let passed_over = passed_over.map(|from| from.seq + 1..=self.live.last()).filter(|seqs| !seqs.is_empty());
+    pub(super) fn has_lost(&self, Capture { damaged, live, .. }: &Capture, gaps: &Gaps) -> bool {
+        let passed_over = gaps.first_after(self.point.last_gap).map(|first| first..=self.live.last());
+        let passed_over = passed_over.filter(|seqs| !seqs.is_empty());
         damaged.iter().chain(&passed_over).any(|seqs| self.live.count(seqs.clone()) > live.count(seqs.clone()))
     }
 

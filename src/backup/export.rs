@@ -16,7 +16,7 @@ use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use crate::storage::log::{Message, StreamId};
-use crate::storage::shared::{Description, Identity, Item, Tie};
+use crate::storage::shared::{Description, Gaps, Identity, Item, Tie};
 use crate::storage::store::Hold;
 use crate::storage::stream::{Live, Stamp, State};
 
@@ -51,6 +51,8 @@ pub(crate) enum Task {
     Live(Place, Answer<(Live, Option<Time>)>),
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
+    /// Likewise, they cover all numbers that it has passed over.
+    Gaps(Place, Answer<Gaps>),
     /// Appends the next of the held messages with these numbers to those that are given.
     Read(Place, Hold, RangeInclusive<u64>, Messages, Answer<Slice>),
     Tier(TierTask),

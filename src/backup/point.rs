@@ -58,6 +58,9 @@ pub(crate) struct Point {
     /// See [`Description::since`](crate::storage::shared::Description::since).
     #[prost(int64, optional, tag = 14)]
     pub(super) since: Option<Time>,
+    /// See [`Gaps::last_id`](crate::storage::shared::Gaps::last_id).
+    #[prost(sfixed64, optional, tag = 15)]
+    pub(super) last_gap: Option<Time>,
     /// Of a partial point of a full backup: the chunks from this number on are still to be written again.
     #[prost(uint64, optional, tag = 16)]
     pub(super) rewrite_from: Option<u64>,

@@ -69,6 +69,7 @@ pub(super) struct Chain {
 struct Draft {
     capture: Capture,
     time: Time,
+    last_gap: Option<Time>,
     /// The chunks of the base that are not to be written again.
     kept: Vec<Chunk>,
 }
@@ -142,7 +143,7 @@ impl Chain {
             *self = Self { wants_full: self.wants_full, ..Self::load(context, stream).await? };
         }
         let (begun, rewrite_from) = (Instant::now(), self.rewrite_from());
-        let Draft { capture, time, kept } = self.draft(context, stream, may_merge).await?;
+        let Draft { capture, time, last_gap, kept } = self.draft(context, stream, may_merge).await?;
         let Capture { description, fingerprint, state, live, hold, .. } = capture;
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
         let time = time.max(self.newest.map_or(0, |name| name.time + 1));
@@ -161,6 +162,7 @@ impl Chain {
             parts: Vec::new(),
             ties,
             before_loss: self.before_loss,
+            last_gap,
             rewrite_from: None,
         };
         // A partial point is replaced by its child.
@@ -218,7 +220,7 @@ impl Chain {
         let (shards, &Stream { shard, place, .. }) = (&*context.shards, stream);
         let capture = async |after, anchor| -> Result<_> {
             let capture = ask(shards, shard, |answer| Task::Capture { place, after, anchor, answer }).await?;
-            Ok((capture, now()))
+            Ok((capture, now(), ask(shards, shard, |answer| Task::Gaps(place, answer)).await?))
         };
         if let Some(base @ Base { name, point, live, .. }) = &self.base {
             let kept = match self.rewrite_from() {
@@ -227,9 +229,9 @@ impl Chain {
                 None => point.chunks.clone(),
             };
             let after = missing(&kept, live).next().map_or(live.last(), |seqs| seqs.start() - 1);
-            let (capture, time) = capture(after, base.anchor_query()).await?;
+            let (capture, time, gaps) = capture(after, base.anchor_query()).await?;
             let follows = base.leads_to(context, &stream.folder, &capture).await;
-            if let Some(time) = self.complete_at.filter(|_| follows == Ok(false) || base.has_lost(&capture)) {
+            if let Some(time) = self.complete_at.filter(|_| follows == Ok(false) || base.has_lost(&capture, &gaps)) {
                 tracing::warn!(
                     "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
                     describe(&stream.identity),
@@ -238,15 +240,15 @@ impl Chain {
                 self.before_loss = Some(time);
             }
             match follows {
-                Ok(true) if !self.has_former_key => return Ok(Draft { capture, time, kept }),
+                Ok(true) if !self.has_former_key => return Ok(Draft { capture, time, last_gap: gaps.last_id(), kept }),
                 Ok(_) => {}
                 Err(error @ Error::Failed(_)) if !self.wants_full && !self.has_former_key => return Err(error),
                 Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity)),
             }
         }
         (self.base, self.has_former_key) = (None, false);
-        let (capture, time) = capture(0, AnchorQuery::default()).await?;
-        Ok(Draft { capture, time, kept: Vec::new() })
+        let (capture, time, gaps) = capture(0, AnchorQuery::default()).await?;
+        Ok(Draft { capture, time, last_gap: gaps.last_id(), kept: Vec::new() })
     }
 }
 

@@ -124,13 +124,13 @@ fn a_restore_begins_again_when_another_server_has_ended_with_its_data() {
     assert_eq!(caller.expect("STREAM.INFO.S", &Value::Null)["state"]["messages"], 10);
 }
 
-#[test]
-fn a_mirror_that_cannot_copy_again_all_that_it_has_lost_is_named() {
+/// The mirror `M` loses its messages by `lose`, and copies what is left. It gets no point before `go_on` has run with its server.
+fn mirror_is_named(storage: &str, lose: fn(&mut Cluster, usize), go_on: fn(&mut Cluster, usize)) {
     let archive = Archive::directory();
     let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(""));
     let mut caller = cluster.caller(0);
     caller.expect("STREAM.CREATE.O", &json!({"name": "O", "num_replicas": 3}));
-    caller.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}, "storage": "memory"}));
+    caller.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}, "storage": storage}));
     let await_copies = |caller: &mut Caller, count: u64| {
         wait_until("they are copied", ELECTION, || {
             let state = caller.request("STREAM.INFO.M", &Value::Null)["state"].take();
@@ -142,14 +142,35 @@ fn a_mirror_that_cannot_copy_again_all_that_it_has_lost_is_named() {
     caller.expect("STREAM.PURGE.O", &json!({"keep": 1}));
     back_up(&cluster[0]);
 
-    // No point sees it empty.
     let holder = cluster.await_leader("M");
     let with_backup = cluster.settings(holder).top.clone();
     cluster.settings(holder).top = with_backup.replace(&archive.block(""), "");
-    cluster.restart(holder);
-    await_copies(&mut cluster.caller(holder), 1);
+    for change in [lose, go_on] {
+        change(&mut cluster, holder);
+        await_copies(&mut cluster.caller(holder), 1);
+    }
     cluster.settings(holder).top = with_backup;
     cluster.reload(holder);
+    cluster.await_leader("M");
     back_up(&cluster[holder]);
     assert!(archive.run("backup list --stream M", 0).contains("it has lost changes"));
+}
+
+#[test]
+fn a_mirror_that_cannot_copy_again_all_that_it_has_lost_is_named_also_after_a_restart() {
+    let replace_disk = |cluster: &mut Cluster, holder| {
+        cluster.wipe(holder);
+        cluster.restart(holder);
+    };
+    mirror_is_named("file", replace_disk, Cluster::restart);
+}
+
+#[test]
+fn a_mirror_in_memory_that_has_lost_messages_is_named_also_by_another_leader() {
+    mirror_is_named("memory", Cluster::restart, |cluster, holder| {
+        let config = json!({"name": "M", "mirror": {"name": "O"}, "storage": "memory", "num_replicas": 3});
+        cluster.caller(holder).expect("STREAM.UPDATE.M", &config);
+        cluster.await_current("M");
+        cluster.make_leader("M", cluster.others(holder)[0]);
+    });
 }

@@ -166,6 +166,21 @@ fn a_full_backup_needs_no_object_that_cannot_be_read() {
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
 }
 
+#[test]
+fn a_mirror_that_passes_over_numbers_and_removes_messages_has_lost_nothing() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let config = json!({"name": "M", "mirror": {"name": "S", "filter_subject": "S.wanted"}, "max_msgs": 1});
+    origin.api.expect("STREAM.CREATE.M", &config);
+    for last_seq in [3, 5, 7] {
+        ["S", "S.wanted"].into_iter().for_each(|subject| origin.fill(subject, 1, 10));
+        let has_it = || origin.api.expect("STREAM.INFO.M", &Value::Null)["state"]["last_seq"] == last_seq;
+        wait_until("it is copied", TIMEOUT, has_it);
+        back_up(&origin.server);
+        origin.restart();
+    }
+    assert!(!archive.run("backup list", 0).contains("has lost"));
+}
+
 /// The text of a message that [`Origin::damage`] spoils.
 const DOOMED: &str = "to be damaged";
 

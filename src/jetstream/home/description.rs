@@ -6,7 +6,7 @@ use crate::base::clock::Time;
 use crate::jetstream::api::archive::CONSUMERS;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::storage::log::StreamId;
-use crate::storage::shared::{Description, Identity, Item, Tie};
+use crate::storage::shared::{Description, Gaps, Identity, Item, Tie};
 use crate::storage::store::Store;
 
 impl Home {
@@ -42,7 +42,6 @@ impl Home {
         Some(Description {
             created: entry.shown_created(),
             since: entry.recorded.restored.unwrap_or(entry.created),
-            mirrors_from: entry.intake.sourcers.mirrors_from,
             config: serde_json::to_vec(&self.archived_config(context, of)).expect(PLAIN),
             positions: serde_json::to_vec(&positions).expect(PLAIN),
             items: Box::new(consumers.chain(records.flatten())),
@@ -51,6 +50,10 @@ impl Home {
 
     pub(in crate::jetstream) fn ties(&self, now: Time, store: &Store, of: StreamId) -> Option<Vec<Tie>> {
         Some(self.streams.get(of)?.intake.sourcers.ties(now).chain(self.consumers.ties.of_stream(store, of)).collect())
+    }
+
+    pub(in crate::jetstream) fn gaps(&self, store: &Store, of: StreamId) -> Gaps {
+        self.gap_notes.of_stream(store, of)
     }
 
     /// A stream that keeps all messages for consumers that it lacks must not drop them when it is restored.

@@ -112,7 +112,8 @@ impl Home {
         let sessions =
             self.mqtt.notes.of_stream(&context.store, of).map(|(name, value)| self.mqtt.notes.for_replica(name, value));
         let of_consumers = self.consumers.notes_mut().map(|notes| notes.take_for_replica(&context.store, of));
-        let notes = schedules.chain(positions).chain(sessions).chain(of_consumers.into_iter().flatten());
+        let gaps = self.gap_notes.0.take_for_replica(&context.store, of);
+        let notes = schedules.chain(positions).chain(gaps).chain(sessions).chain(of_consumers.into_iter().flatten());
         let conversion = Some(notes.chain(entry.restoration_note()).collect());
         self.streams.assignments.get_mut(of).expect("it has an assignment").conversion = conversion;
         self.close(context, of);
@@ -132,7 +133,7 @@ impl Home {
     }
 
     fn drop_unreplicated_notes(&self, context: &mut Context<'_>, of: StreamId) {
-        [&self.schedule_notes, self.positions.notes(), &self.mqtt.notes]
+        [&self.schedule_notes, self.positions.notes(), &self.gap_notes.0.stored, &self.mqtt.notes]
             .into_iter()
             .chain(self.consumers.notes().map(|notes| &notes.stored))
             .for_each(|notes| notes.drop_unreplicated(context, of));

@@ -6,7 +6,7 @@ use crate::jetstream::cluster::Mode;
 use crate::jetstream::home::{Context, StoreView};
 use crate::shard::service::Outbox;
 use crate::storage::log::StreamId;
-use crate::storage::shared::{Description, Identity, SharedLog, Tie};
+use crate::storage::shared::{Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::Store;
 
 /// The streams of a cluster, behind something that changes whenever one comes or goes.
@@ -33,6 +33,10 @@ impl JetStream {
 
     pub(crate) fn ties(&self, now: &Clock, log: usize, store: &Store, of: StreamId) -> Option<Vec<Tie>> {
         self.homes[log].ties(now.time(), store, of)
+    }
+
+    pub(crate) fn gaps(&self, log: usize, store: &Store, of: StreamId) -> Gaps {
+        self.homes[log].gaps(store, of)
     }
 
     pub(crate) fn describe(&self, now: &Clock, place: usize, log: &mut SharedLog, of: StreamId) -> Option<Description> {

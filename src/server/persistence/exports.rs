@@ -110,6 +110,11 @@ impl Exports {
                 let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
                 let _ = answer.send(ties.ok_or_else(|| GONE.to_owned()));
             }
+            Task::Gaps(place, answer) => {
+                let store = (place.instance == self.instance).then(|| &services.logs[place.log].store);
+                let gaps = store.map(|store| services.jetstream.map(|it| it.gaps(place.log, store, place.of)));
+                let _ = answer.send(gaps.map(Option::unwrap_or_default).ok_or_else(|| GONE.to_owned()));
+            }
             Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(GONE.to_owned())),
             Task::Read(place, mut hold, seqs, messages, answer) => {
                 hold.skip_below(*seqs.start());

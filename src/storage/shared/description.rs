@@ -1,7 +1,6 @@
 //! What a protocol says of its streams for a backup.
 
 use crate::base::clock::Time;
-use crate::storage::stream::Stamp;
 
 /// Which stream one is.
 #[derive(Clone, Debug)]
@@ -18,9 +17,6 @@ pub(crate) struct Description {
     pub(crate) created: Time,
     /// When its source has made it. A restore keeps `created`, and a stream in memory that begins again gets a new one.
     pub(crate) since: Time,
-    /// Of a mirror: when this leader has begun to copy, and the last number then. A mirror that has lost messages gets their numbers
-    /// and times again, so nothing else shows that.
-    pub(crate) mirrors_from: Option<Stamp>,
     /// Both are JSON, or empty.
     pub(crate) config: Vec<u8>,
     pub(crate) positions: Vec<u8>,

@@ -5,6 +5,7 @@
 mod aside;
 mod channels;
 mod description;
+mod gaps;
 mod loads;
 mod local;
 mod log;
@@ -17,6 +18,7 @@ mod twins;
 pub(crate) use aside::{delete_set_aside, describe_superseded};
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
 pub(crate) use description::{Description, Identity, Item, Tie, TieKind};
+pub(crate) use gaps::Gaps;
 pub(crate) use local::LocalValue;
 pub(crate) use log::SharedLog;
 pub(crate) use meta::{MetaReplica, MetaWriter};

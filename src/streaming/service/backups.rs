@@ -32,7 +32,6 @@ impl Streaming {
         Some(Description {
             created: created_at(meta),
             since: created_at(meta),
-            mirrors_from: None,
             config: Vec::new(),
             positions: Vec::new(),
             items: Box::new(items),

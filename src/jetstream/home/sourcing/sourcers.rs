@@ -24,7 +24,6 @@ use crate::jetstream::home::Context;
 use crate::jetstream::home::positions::{ArchivedPositions, InheritedSearch, Position};
 use crate::storage::log::Pending;
 use crate::storage::shared::{Tie, TieKind};
-use crate::storage::stream::Stamp;
 
 /// Sourcers that earlier updates of one stream have retired. They add up where origins are out of reach or do not export
 /// the deletion; the consumers of further ones are left to the operator.
@@ -47,8 +46,8 @@ pub(in crate::jetstream::home) struct Sourcers {
     groups: HashMap<String, Group>,
     /// By the plain name of the stream that they copy: the sourcers that are not retired and have yet to reach it.
     unreached: HashMap<String, HashSet<u64>>,
-    /// See [`Description::mirrors_from`](crate::storage::shared::Description::mirrors_from).
-    pub(in crate::jetstream::home) mirrors_from: Option<Stamp>,
+    /// This leader has added to the [`Gaps`](crate::storage::shared::Gaps) of its mirror.
+    pub(super) has_noted_gap: bool,
     /// What a copier has just asked for.
     pub(super) actions: Vec<Action>,
     /// Takes the place of all sourcers during a migration.
@@ -200,7 +199,6 @@ impl Sourcers {
             };
             saved.position = self.restored.remove(&key).unwrap_or(saved.position);
             if is_mirror {
-                self.mirrors_from.get_or_insert(Stamp { seq: last, time: context.now.time() });
                 let time = context.draft(home.of).last_time().filter(|_| last > 0).unwrap_or(0);
                 saved.position = Position { last, time, searched: None, ..saved.position };
             }
