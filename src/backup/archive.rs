@@ -118,10 +118,14 @@ impl Archive {
         }
     }
 
-    /// Comes before writes. In a directory, it keeps other users out, and fails if the disk is not mounted.
+    /// In a directory, it keeps other users out, and fails if the disk is not mounted.
     pub(super) async fn prepare(&self, source: &Source) -> Result<()> {
+        self.create_top_folder(&source.to_string()).await
+    }
+
+    async fn create_top_folder(&self, name: &str) -> Result<()> {
         let Location::Directory(root) = &self.location else { return Ok(()) };
-        let path = root.join(source.to_string());
+        let path = root.join(name);
         let made = tokio::task::spawn_blocking(move || DirBuilder::new().mode(0o700).create(path));
         match made.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failure(&self.location, &error)),
@@ -138,6 +142,8 @@ impl Archive {
     pub(super) async fn put_sealed(&self, path: &str, parts: impl IntoIterator<Item = Vec<u8>>) -> Result<()> {
         let object = PutPayload::from_iter(parts.into_iter().map(Bytes::from));
         let bytes = object.content_length() as u64;
+        // The library would create the archive's own directory too.
+        self.create_top_folder(path.split_once('/').expect("each object is of a source").0).await?;
         self.request("", self.store.put(&path.into(), object)).await?;
         self.traffic.uploaded_bytes.fetch_add(bytes, Relaxed);
         Ok(())
