@@ -137,8 +137,13 @@ pub(crate) struct Slice {
 pub(crate) enum Rest {
     More,
     Nothing,
-    /// The message with this number, and why the store cannot read it.
-    Unreadable(u64, String),
+    /// A message that the store cannot read.
+    Unreadable {
+        seq: u64,
+        why: String,
+        /// It is damaged or missing. Otherwise its disk or its tier fails, and so would the next reads.
+        is_lost: bool,
+    },
 }
 
 pub(super) async fn ask<T>(shards: &dyn Shards, shard: usize, task: impl FnOnce(Answer<T>) -> Task) -> Result<T> {

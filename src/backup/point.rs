@@ -92,7 +92,7 @@ pub(super) struct Chunk {
     pub(super) last: u64,
     #[prost(uint64, tag = 4)]
     pub(super) count: u64,
-    /// The store could not read its first message, so it is not merged.
+    /// The store has lost the message `first`. While its stream counts that, it is not merged.
     #[prost(bool, tag = 5)]
     pub(super) is_pinned: bool,
 }
@@ -139,11 +139,12 @@ impl Point {
 /// The chunks that the next point takes over. The messages of the others are written again, into fewer and fuller ones.
 pub(super) fn chunks_to_keep(chunks: &[Chunk], live: &Live) -> Vec<Chunk> {
     let counts = Vec::from_iter(chunks.iter().map(|chunk| live.count(chunk.seqs())));
-    let is_sparse = |(chunk, left): (&Chunk, &u64)| !chunk.is_pinned && left * SPARSE_PARTS <= chunk.count;
+    let is_pinned = |chunk: &Chunk| chunk.is_pinned && live.contains(chunk.first);
+    let is_sparse = |(chunk, left): (&Chunk, &u64)| !is_pinned(chunk) && left * SPARSE_PARTS <= chunk.count;
     let mut is_rewritten = Vec::from_iter(chunks.iter().zip(&counts).map(is_sparse));
     for (smaller, limit) in [0].into_iter().chain(CLASS_BYTES).zip(CLASS_BYTES) {
         let mut start = 0;
-        for run in chunks.split(|chunk| chunk.is_pinned || chunk.object.bytes >= limit) {
+        for run in chunks.split(|chunk| is_pinned(chunk) || chunk.object.bytes >= limit) {
             if run.iter().filter(|chunk| chunk.object.bytes >= smaller).count() >= MERGE_COUNT {
                 is_rewritten[start..][..run.len()].fill(true);
             }
@@ -200,5 +201,12 @@ mod tests {
         let live = Live::of(50..=310, &[101..=190]);
         let kept = chunks_to_keep(&chunks, &live);
         assert_eq!(Vec::from_iter(missing(&kept, &live)), [101..=200, 301..=310]);
+    }
+
+    #[test]
+    fn a_pinned_chunk_stays_until_its_lost_message_is_removed() {
+        let chunks = [Chunk { is_pinned: true, ..chunk(1..=100, &Live::of(1..=100, &[]), 100) }];
+        let kept = [2..=99, 1..=99].map(|gone| chunks_to_keep(&chunks, &Live::of(1..=100, &[gone])).len());
+        assert_eq!(kept, [1, 0]);
     }
 }

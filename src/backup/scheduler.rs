@@ -10,7 +10,7 @@ use super::export::{Listed, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
-use super::writer::{Chain, Context, Stream, describe};
+use super::writer::{Chain, Context, Stream, Written, describe};
 use super::{Error, Result, expiry, now};
 
 /// Streams that are written at once.
@@ -19,7 +19,7 @@ const STEPS_MAX: usize = 32;
 const RETRIES_MAX: usize = STEPS_MAX / 2;
 /// After a failure, the next listing comes no later.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// So many steps merge no chunks after one that might have, and has failed. An old message that the store takes too long to read must not
+/// So many steps merge no chunks after one that might have, and has failed. An old message that the store cannot read now must not
 /// keep the new ones out. It is a count, since each of those points is longer than the last.
 const MERGE_PAUSE_STEPS: u32 = 64;
 /// So often one request finds out whether the archive still has the streams that do not change.
@@ -53,7 +53,7 @@ struct Tracked {
     /// The archive has all from before.
     covered: Instant,
     wants_full: bool,
-    /// `None` until it is read, after a failure, and during a step.
+    /// `None` until it is read, after a failed write, and during a step.
     chain: Option<Chain>,
     /// It is in the queue, or has a step.
     is_busy: bool,
@@ -87,7 +87,8 @@ impl Tracked {
     }
 
     fn has_work(&self, listed_at: Instant) -> bool {
-        self.is_behind(listed_at) || self.chain.as_ref().and_then(|it| it.expires_at).is_some_and(|at| at <= now())
+        let has_expired = self.chain.as_ref().and_then(|it| it.expires_at).is_some_and(|at| at <= now());
+        self.is_behind(listed_at) || has_expired || self.failure.is_some()
     }
 
     /// Takes the fingerprint of a listing that has begun at that time.
@@ -302,12 +303,13 @@ async fn step(
     if is_full {
         chain.request_full();
     }
+    let mut failure = None;
     if listed.is_some() && listed != chain.fingerprint() {
-        outcome.covered = chain.step(context, stream, may_merge).await?;
+        Written { covered: outcome.covered, failure } = chain.step(context, stream, may_merge).await?;
     }
     let (chain, now) = (outcome.chain.insert(chain), now());
     if chain.expires_at.is_some_and(|at| at <= now) {
         chain.expires_at = expiry::run(&context.archive, &stream.folder, now, context.retention_ns).await?;
     }
-    Ok(())
+    failure.map_or(Ok(()), Err)
 }

@@ -33,8 +33,9 @@ pub(super) struct Uploads<'a> {
 pub(super) struct Added {
     /// Ascending. They have all of them up to the end of the last one.
     pub(super) chunks: Vec<Chunk>,
-    /// Why the store has not read one. If the archive lacks that, it is the next.
+    /// Why the store has not read one.
     pub(super) unreadable: Option<String>,
+    /// That is the next one.
     pub(super) is_blocked: bool,
 }
 
@@ -44,7 +45,7 @@ impl<'a> Uploads<'a> {
         Self { context, stream, time, under_way: JoinSet::new(), bytes: 0 }
     }
 
-    /// Uploads the messages with these numbers, or the first of them. One that the store cannot read stays in its `former` chunk.
+    /// Uploads the messages with these numbers, or the first of them. One that the store has lost stays in its `former` chunk.
     pub(super) async fn add_messages(
         &mut self,
         mut hold: Hold,
@@ -72,11 +73,13 @@ impl<'a> Uploads<'a> {
             match rest {
                 Rest::More => ranges.push_front(seqs),
                 Rest::Nothing => {}
-                Rest::Unreadable(seq, why) => {
-                    let chunk = former.get(former.partition_point(|it| it.last < seq)).filter(|it| it.first <= seq);
+                Rest::Unreadable { seq, why, is_lost } => {
+                    let chunk = former.get(former.partition_point(|chunk| chunk.last < seq));
+                    let chunk = chunk.filter(|chunk| is_lost && chunk.first <= seq);
                     (added.unreadable, added.is_blocked) = (Some(why), chunk.is_none());
                     if let Some(chunk) = chunk {
                         added.chunks.push(Chunk { first: seq, is_pinned: true, ..*chunk });
+                        self.bytes += chunk.object.bytes as usize;
                         ranges.push_front(chunk.last + 1..=*seqs.end());
                     }
                 }

@@ -4,8 +4,8 @@
 //! not held up for long, and a first backup goes on behind a restart. An empty partial point comes before the first object of a folder,
 //! so that a restore can name the stream if no other point follows.
 //!
-//! A chunk that is written again, for a merge or a full backup, stays until its successor is there. So a message that the store cannot
-//! read holds the backup up only if the archive lacks it.
+//! A chunk that is written again, for a merge or a full backup, stays until its successor is there. So a message that the store has
+//! lost holds the backup up only if the archive lacks it.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -63,6 +63,14 @@ pub(super) struct Chain {
     before_loss: Option<Time>,
     /// When one of its points expires.
     pub(super) expires_at: Option<Time>,
+}
+
+/// What a step has come to that has written a point.
+pub(super) struct Written {
+    /// If that is complete, it has all from before.
+    pub(super) covered: Option<Instant>,
+    /// A message that was to be uploaded could not be read.
+    pub(super) failure: Option<Error>,
 }
 
 /// What a point begins with.
@@ -126,13 +134,8 @@ impl Chain {
         self.wants_full = true;
     }
 
-    /// Writes a point. If that is complete, it has all from before the returned time.
-    pub(super) async fn step(
-        &mut self,
-        context: &Rc<Context>,
-        stream: &Stream,
-        may_merge: bool,
-    ) -> Result<Option<Instant>> {
+    /// Writes a point. After an error the chain has to be loaded again.
+    pub(super) async fn step(&mut self, context: &Rc<Context>, stream: &Stream, may_merge: bool) -> Result<Written> {
         let (archive, folder) = (&context.archive, &stream.folder);
         archive.prepare(&folder.source).await?;
         // Somebody may have emptied the archive.
@@ -179,8 +182,15 @@ impl Chain {
         let former = self.base.as_ref().map_or(&[][..], |base| &base.point.chunks);
         let Added { chunks, unreadable, is_blocked } =
             uploads.add_messages(hold, missing(&kept, &live).collect(), former).await?;
-        // Whoever has asked for a full backup doubts the former chunks. What was uploaded gets its point all the same.
-        let failure = unreadable.filter(|_| is_blocked || rewrite_from.is_some()).map(Error::Failed);
+        let failure = match unreadable {
+            Some(why) if is_blocked => Some(Error::Failed(why)),
+            // Whoever has asked for a full backup doubts the former chunks.
+            Some(why) if rewrite_from.is_some() => {
+                Some(Error::Failed(format!("{why}, so its object is not written again")))
+            }
+            _ => None,
+        };
+        // Otherwise what was uploaded gets its point, or each retry would upload it again.
         if let Some(failure) = failure.clone().filter(|_| chunks.is_empty()) {
             return Err(failure);
         }
@@ -207,7 +217,7 @@ impl Chain {
         }
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
         (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live)), false);
-        failure.map_or(Ok(is_complete.then_some(begun)), Err)
+        Ok(Written { covered: is_complete.then_some(begun), failure })
     }
 
     /// See [`Point::rewrite_from`].

@@ -6,7 +6,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
-use super::{Archive, Origin, SYSTEM, back_up, bucket};
+use super::{Archive, Origin, SYSTEM, back_up, bucket, try_back_up};
 use crate::operation::metrics::Metrics;
 use crate::streaming::stan::{Stan, sequences, streaming_on_files};
 use crate::streaming::wire::Start;
@@ -334,6 +334,29 @@ fn a_backup_waits_for_the_archived_message_that_tells_two_histories_apart() {
     origin.restart();
     back_up(&origin.server);
     assert!(backup.restored("").contents("S") == origin.contents("S"));
+}
+
+#[test]
+fn a_backup_goes_on_beside_a_tier_that_has_lost_what_the_backup_has() {
+    let (backup, archive) = (Archive::directory(), Archive::directory());
+    let text = (text(&archive, "1h") + &backup.block("")).replace("] }\n\nleat {", "]\n");
+    let mut origin = Origin::start_with(&text);
+    origin.create("S", &json!({}));
+    origin.grow(100);
+    await_archived(&origin.server);
+    back_up(&origin.server);
+    origin.server.kill();
+    let first = archive.objects("data").remove(0);
+    let mut content = fs::read(&first).unwrap();
+    content[100] ^= 1;
+    fs::write(first, content).unwrap();
+    origin.restart();
+
+    let failed = try_back_up(&origin.server, &["--full"]);
+    assert!(failed.code == Some(1) && failed.stderr.contains("is not written again"), "{}", failed.stderr);
+    origin.grow(1);
+    back_up(&origin.server);
+    assert_delivers(&mut backup.restored("").api, "S", &json!({}), 1..=101);
 }
 
 #[test]

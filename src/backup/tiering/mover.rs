@@ -305,7 +305,7 @@ async fn write(
         next = match rest {
             Rest::More => Some((hold, messages)),
             Rest::Nothing => None,
-            Rest::Unreadable(_, why) => return Err(Error::Failed(why)),
+            Rest::Unreadable { why, .. } => return Err(Error::Failed(why)),
         };
     }
     if plan.is_void() {

@@ -141,7 +141,7 @@ impl Exports {
             let store = &mut logs[place.log].store;
             let waiting = match job {
                 Job::Capture(job) => job.attempt(now, store, place.of).map(Job::Capture),
-                Job::Read(job) => job.attempt(store, &mut left).map(Job::Read),
+                Job::Read(job) => job.attempt(store, place.of, &mut left).map(Job::Read),
             };
             self.jobs.extend(waiting.map(|job| (place, job)));
             if left == 0 {
@@ -184,7 +184,7 @@ impl Capturing {
                 Ok(Got::Unreadable(ReadError::Damaged(_))) if self.anchor.is_required => {
                     self.anchor.upto = store.reader().first_damaged(of, seq) - 1;
                 }
-                Ok(Got::Unreadable(error)) => return Poll::Ready(Err(error.to_string())),
+                Ok(Got::Unreadable(error)) => return Poll::Ready(Err(explain(seq, error))),
                 Ok(Got::Nothing) | Err(_) => return Poll::Ready(Err(GONE.to_owned())),
             }
         }
@@ -194,7 +194,7 @@ impl Capturing {
 
 impl Reading {
     /// Returns itself if it has to wait, or if nothing is `left` of the turn.
-    fn attempt(mut self: Box<Self>, store: &mut Store, left: &mut usize) -> Option<Box<Self>> {
+    fn attempt(mut self: Box<Self>, store: &mut Store, of: StreamId, left: &mut usize) -> Option<Box<Self>> {
         let rest = loop {
             let Some(seq) = self.hold.next_seq().filter(|seq| seq <= self.seqs.end()) else { break Ok(Rest::Nothing) };
             if self.messages.bytes.len() >= self.full_at {
@@ -205,7 +205,10 @@ impl Reading {
                 Ok(Got::Message) => *left = left.saturating_sub(self.messages.bytes.len() - before + MESSAGE_BYTES),
                 Ok(Got::Later) => return (!self.answer.is_closed()).then_some(self),
                 Ok(Got::Unreadable(error @ ReadError::Evicted)) => break Err(error.to_string()),
-                Ok(Got::Unreadable(error)) => break Ok(Rest::Unreadable(seq, error.to_string())),
+                Ok(Got::Unreadable(error)) => {
+                    let is_lost = matches!(error, ReadError::Damaged(_)) || store.reader().is_gone(of, seq);
+                    break Ok(Rest::Unreadable { seq, why: explain(seq, error), is_lost });
+                }
                 Ok(Got::Nothing) | Err(_) => break Err(GONE.to_owned()),
             }
             if *left == 0 {
@@ -289,6 +292,13 @@ impl Services<'_> {
     fn describe(&mut self, Place { log, of, .. }: Place) -> Option<Description> {
         let channel = self.streaming.and_then(|it| it.describe(log, &self.logs[log].store, of));
         channel.or_else(|| self.jetstream?.describe(self.now, log, &mut self.logs[log], of))
+    }
+}
+
+fn explain(seq: u64, error: ReadError) -> String {
+    match error {
+        ReadError::Damaged(_) => error.to_string(),
+        ReadError::Device(_) | ReadError::Evicted => format!("message {seq}: {error}"),
     }
 }
 

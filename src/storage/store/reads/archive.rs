@@ -170,6 +170,11 @@ impl ArchiveReads {
 }
 
 impl Reader<'_> {
+    /// Whether the archive has lately answered that a message is missing or damaged.
+    pub(crate) fn is_gone(&self, of: StreamId, seq: u64) -> bool {
+        self.reads.archive.gone(of).any(|seqs| seqs.contains(&seq))
+    }
+
     /// The run with a message of an object.
     pub(super) fn fetch_archived(
         &mut self,
