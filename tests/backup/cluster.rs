@@ -124,6 +124,14 @@ fn a_restore_begins_again_when_another_server_has_ended_with_its_data() {
     assert_eq!(caller.expect("STREAM.INFO.S", &Value::Null)["state"]["messages"], 10);
 }
 
+/// Until `M` has come to the third message of its origin, and has so many.
+fn await_mirror(caller: &mut Caller, count: u64) {
+    wait_until("they are copied", ELECTION, || {
+        let state = caller.request("STREAM.INFO.M", &Value::Null)["state"].take();
+        state["last_seq"] == 3 && state["messages"] == count
+    });
+}
+
 /// The mirror `M` loses its messages by `lose`, and copies what is left. It gets no point before `go_on` has run with its server.
 fn mirror_is_named(storage: &str, lose: fn(&mut Cluster, usize), go_on: fn(&mut Cluster, usize)) {
     let archive = Archive::directory();
@@ -131,14 +139,8 @@ fn mirror_is_named(storage: &str, lose: fn(&mut Cluster, usize), go_on: fn(&mut 
     let mut caller = cluster.caller(0);
     caller.expect("STREAM.CREATE.O", &json!({"name": "O", "num_replicas": 3}));
     caller.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}, "storage": storage}));
-    let await_copies = |caller: &mut Caller, count: u64| {
-        wait_until("they are copied", ELECTION, || {
-            let state = caller.request("STREAM.INFO.M", &Value::Null)["state"].take();
-            state["last_seq"] == 3 && state["messages"] == count
-        });
-    };
     (0..3).for_each(|nth| _ = caller.store("O", &nth.to_string()));
-    await_copies(&mut caller, 3);
+    await_mirror(&mut caller, 3);
     caller.expect("STREAM.PURGE.O", &json!({"keep": 1}));
     back_up(&cluster[0]);
 
@@ -147,7 +149,7 @@ fn mirror_is_named(storage: &str, lose: fn(&mut Cluster, usize), go_on: fn(&mut 
     cluster.settings(holder).top = with_backup.replace(&archive.block(""), "");
     for change in [lose, go_on] {
         change(&mut cluster, holder);
-        await_copies(&mut cluster.caller(holder), 1);
+        await_mirror(&mut cluster.caller(holder), 1);
     }
     cluster.settings(holder).top = with_backup;
     cluster.reload(holder);
@@ -163,6 +165,30 @@ fn a_mirror_that_cannot_copy_again_all_that_it_has_lost_is_named_also_after_a_re
         cluster.restart(holder);
     };
     mirror_is_named("file", replace_disk, Cluster::restart);
+}
+
+#[test]
+fn a_mirror_that_has_copied_all_again_is_not_named_when_it_removes_a_message() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(""));
+    let mut caller = cluster.caller(0);
+    caller.expect("STREAM.CREATE.O", &json!({"name": "O", "num_replicas": 3, "max_msgs": 2}));
+    (0..3).for_each(|nth| _ = caller.store("O", &nth.to_string()));
+    caller.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "O"}, "storage": "memory"}));
+    let holder = cluster.await_leader("M");
+    await_mirror(&mut caller, 2);
+    back_up(&cluster[holder]);
+    let with_backup = cluster.settings(holder).top.clone();
+    cluster.settings(holder).top = with_backup.replace(&archive.block(""), "");
+    cluster.restart(holder);
+    let mut caller = cluster.caller(holder);
+    await_mirror(&mut caller, 2);
+    cluster.settings(holder).top = with_backup;
+    cluster.reload(holder);
+    back_up(&cluster[holder]);
+    caller.expect("STREAM.PURGE.M", &json!({"keep": 1}));
+    back_up(&cluster[holder]);
+    assert!(!archive.run("backup list --stream M", 0).contains("has lost"));
 }
 
 #[test]

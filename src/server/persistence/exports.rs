@@ -15,7 +15,7 @@ use crate::base::clock::Clock;
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::StreamId;
-use crate::storage::shared::{Description, Identity, SharedLog, Tie};
+use crate::storage::shared::{Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store};
 use crate::storage::stream::{Lookup, Stamp};
 use crate::streaming::Streaming;
@@ -111,9 +111,8 @@ impl Exports {
                 let _ = answer.send(ties.ok_or_else(|| GONE.to_owned()));
             }
             Task::Gaps(place, answer) => {
-                let store = (place.instance == self.instance).then(|| &services.logs[place.log].store);
-                let gaps = store.map(|store| services.jetstream.map(|it| it.gaps(place.log, store, place.of)));
-                let _ = answer.send(gaps.map(Option::unwrap_or_default).ok_or_else(|| GONE.to_owned()));
+                let gaps = (place.instance == self.instance).then(|| services.gaps(place));
+                let _ = answer.send(gaps.ok_or_else(|| GONE.to_owned()));
             }
             Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(GONE.to_owned())),
             Task::Read(place, mut hold, seqs, messages, answer) => {
@@ -278,6 +277,8 @@ impl Services<'_> {
 
     fn listed(&self, place: Place) -> Option<Listed> {
         let (protocol, identity, revision) = self.identify(place)?;
+        // A mirror that has copied all again needs a point, or its next removal would pass for a loss.
+        let revision = revision.map(|revision| revision ^ self.gaps(place).last_id().unwrap_or(0) as u64);
         let fingerprint = revision.and_then(|revision| fingerprint(&self.logs[place.log].store, place.of, revision));
         Some(Listed { place, protocol, identity, fingerprint })
     }
@@ -287,6 +288,10 @@ impl Services<'_> {
             (Protocol::Streaming, ..) => Some(Vec::new()),
             (Protocol::JetStream, ..) => self.jetstream?.ties(self.now, log, &self.logs[log].store, of),
         }
+    }
+
+    fn gaps(&self, Place { log, of, .. }: Place) -> Gaps {
+        self.jetstream.map(|jetstream| jetstream.gaps(log, &self.logs[log].store, of)).unwrap_or_default()
     }
 
     fn describe(&mut self, Place { log, of, .. }: Place) -> Option<Description> {
