@@ -47,7 +47,6 @@ pub(super) async fn create(archive: &Archive, folder: &Folder, witness: Option<&
     if let Some(witness) = witness {
         require(archive, witness).await?;
     }
-    archive.prepare(&folder.source).await?;
     archive.put_sealed(&folder.anchor(), []).await
 }
 
