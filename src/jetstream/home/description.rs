@@ -53,7 +53,7 @@ impl Home {
     }
 
     pub(in crate::jetstream) fn gaps(&self, store: &Store, of: StreamId) -> Gaps {
-        self.gap_notes.of_stream(store, of)
+        self.positions.gaps.of_stream(store, of)
     }
 
     /// A stream that keeps all messages for consumers that it lacks must not drop them when it is restored.

@@ -22,7 +22,7 @@
 //! |---|---|
 //! | [`Streams`] | the [`StreamEntry`] of each stream that is led here, and the [`assignments`] of the cluster |
 //! | [`Consumers`] | consumers with their receivers, pull requests, deliveries that wait for a commit, and dead letters |
-//! | [`Positions`], [`GapNotes`], [`Notes`] | how far sources are copied, where mirrors have gaps, and when schedules are due, in the store |
+//! | [`Positions`], [`Notes`] | how far sources are copied, where mirrors have gaps, and when schedules are due, in the store |
 //! | [`Agenda`] | the [`Answers`], tasks and [`Timers`] that the other parts leave for later |
 //! | [`Publishing`] | publishers that wait for the log; the guard against circles of republishing |
 //! | [`Backlogs`] | the streams on which publishes and requests wait in their order, and the budget for those |
@@ -118,7 +118,7 @@ use self::quota::Charge;
 pub(super) use self::requests::{Request, WaitingRequest};
 use self::restore::Restores;
 use self::scans::Scans;
-use self::sourcing::{GapNotes, Sourcers};
+use self::sourcing::Sourcers;
 pub(super) use self::streams::shown as shown_config;
 use self::table::Streams;
 use self::update_barriers::FencedBarriers;
@@ -402,7 +402,6 @@ pub(crate) struct Home {
     /// When schedules are due, for the next start.
     schedule_notes: Notes,
     positions: Positions,
-    gap_notes: GapNotes,
     agenda: Agenda,
     pub(super) publishing: Publishing,
     pub(super) backlogs: Backlogs,

@@ -56,7 +56,6 @@ impl Home {
             streams: Streams::new(tag, streams.chain(channels), assignments, grown),
             schedule_notes,
             positions: Positions::open(store),
-            gap_notes: super::GapNotes::open(store),
             unfinished: unfinished.into_iter().map(|(of, _)| of).filter(is_certain).collect(),
             has_started: false,
             consumers: super::Consumers::open(store),

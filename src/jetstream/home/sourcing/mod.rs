@@ -271,7 +271,7 @@ impl Home {
         let has_noted_gap = &mut entry.intake.sourcers.has_noted_gap;
         if entry.config.mirror.is_some() && !*has_noted_gap && context.draft(of).last_seq() < seq {
             *has_noted_gap = true;
-            self.gap_notes.add(context, of);
+            self.positions.gaps.add(context, of);
         }
     }
 }
