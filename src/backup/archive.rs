@@ -2,10 +2,8 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::fs::{self, DirBuilder, DirEntry};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -20,6 +18,7 @@ use object_store::path::Path;
 use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig};
 use prost::Message as _;
 
+use super::directory::Directory;
 use super::names::{DATA, Folder, POINTS, PointName, Source, parse_data};
 use super::object::{self, Key};
 use super::point::{Object, Point};
@@ -49,6 +48,8 @@ pub(super) struct Traffic {
 pub(crate) struct Archive {
     location: Location,
     store: Box<dyn ObjectStore>,
+    /// Unless it is a bucket.
+    directory: Option<Directory>,
     /// What is written is sealed with the first, if `is_encrypting`.
     secrets: Vec<Secret>,
     is_encrypting: bool,
@@ -79,17 +80,17 @@ fn open_bucket(bucket: &Bucket) -> object_store::Result<impl ObjectStore + use<>
 impl Archive {
     /// Makes no request.
     pub(crate) fn open(location: &Location, keys: &Keys) -> Result<Self> {
-        if let Location::Directory(path) = location {
-            // The library's words for this are about itself.
-            std::fs::metadata(path).map_err(|error| failure(location, &error))?;
-        }
-        let store: object_store::Result<Box<dyn ObjectStore>> = match location {
-            Location::Directory(path) => LocalFileSystem::new_with_prefix(path)
-                .map(|store| Box::new(store.with_fsync(true).with_automatic_cleanup(true)) as _),
-            Location::Bucket(bucket) => open_bucket(bucket).map(|store| Box::new(store) as _),
+        let (directory, store): (_, object_store::Result<Box<dyn ObjectStore>>) = match location {
+            Location::Directory(path) => {
+                let directory = Directory::open(path).map_err(|error| failure(location, &error))?;
+                let store = LocalFileSystem::new_with_prefix(directory.root());
+                (Some(directory), store.map(|store| Box::new(store.with_automatic_cleanup(true)) as _))
+            }
+            Location::Bucket(bucket) => (None, open_bucket(bucket).map(|store| Box::new(store) as _)),
         };
         Ok(Self {
             store: store.map_err(|error| failure(location, &error))?,
+            directory,
             location: location.clone(),
             secrets: keys.key.iter().chain(&keys.previous).cloned().collect(),
             is_encrypting: keys.key.is_some(),
@@ -108,29 +109,33 @@ impl Archive {
     }
 
     /// A file system may hang, and has no timeout of its own.
+    async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T> {
+        let outcome = tokio::time::timeout(ATTEMPT_TIMEOUT + 2 * RETRY_TIMEOUT, work).await;
+        outcome.map_err(|_| Error::Failed(format!("{} does not answer", self.location)))
+    }
+
     async fn request<T>(&self, path: &str, request: impl Future<Output = object_store::Result<T>>) -> Result<T> {
         self.traffic.requests.fetch_add(1, Relaxed);
-        match tokio::time::timeout(ATTEMPT_TIMEOUT + 2 * RETRY_TIMEOUT, request).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(object_store::Error::NotFound { .. })) if !path.is_empty() => Err(Error::Missing(path.to_owned())),
-            Ok(Err(error)) => Err(failure(&self.location, &error)),
-            Err(_) => Err(Error::Failed(format!("{} does not answer", self.location))),
+        match self.in_time(request).await? {
+            Err(object_store::Error::NotFound { .. }) if !path.is_empty() => {
+                self.in_directory(Directory::check).await?;
+                Err(Error::Missing(path.to_owned()))
+            }
+            outcome => outcome.map_err(|error| failure(&self.location, &error)),
         }
     }
 
-    /// In a directory, it keeps other users out, and fails if the disk is not mounted.
-    pub(super) async fn prepare(&self, source: &Source) -> Result<()> {
-        self.create_top_folder(&source.to_string()).await
+    /// Does nothing in a bucket.
+    async fn in_directory(&self, work: impl FnOnce(&Directory) -> io::Result<()> + Send + 'static) -> Result<()> {
+        let Some(directory) = self.directory.clone() else { return Ok(()) };
+        let done = self.in_time(tokio::task::spawn_blocking(move || work(&directory))).await?;
+        done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| failure(&self.location, &error))
     }
 
-    async fn create_top_folder(&self, name: &str) -> Result<()> {
-        let Location::Directory(root) = &self.location else { return Ok(()) };
-        let path = root.join(name);
-        let made = tokio::task::spawn_blocking(move || DirBuilder::new().mode(0o700).create(path));
-        match made.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failure(&self.location, &error)),
-            _ => Ok(()),
-        }
+    /// Has to come before its first object.
+    pub(super) async fn create_folder(&self, folder: &Folder) -> Result<()> {
+        let folder = folder.clone();
+        self.in_directory(move |directory| directory.create_folder(&folder)).await
     }
 
     pub(super) async fn put(&self, source: &Source, path: &str, content: Vec<u8>) -> Result<()> {
@@ -140,11 +145,16 @@ impl Archive {
     }
 
     pub(super) async fn put_sealed(&self, path: &str, parts: impl IntoIterator<Item = Vec<u8>>) -> Result<()> {
-        let object = PutPayload::from_iter(parts.into_iter().map(Bytes::from));
-        let bytes = object.content_length() as u64;
-        // The library would create the archive's own directory too.
-        self.create_top_folder(path.split_once('/').expect("each object is of a source").0).await?;
-        self.request("", self.store.put(&path.into(), object)).await?;
+        let parts = Vec::from_iter(parts);
+        let bytes = parts.iter().map(|part| part.len() as u64).sum();
+        if self.directory.is_some() {
+            self.traffic.requests.fetch_add(1, Relaxed);
+            let path = path.to_owned();
+            self.in_directory(move |directory| directory.write(&path, &parts)).await?;
+        } else {
+            let object = PutPayload::from_iter(parts.into_iter().map(Bytes::from));
+            self.request("", self.store.put(&path.into(), object)).await?;
+        }
         self.traffic.uploaded_bytes.fetch_add(bytes, Relaxed);
         Ok(())
     }
@@ -198,11 +208,8 @@ impl Archive {
     /// The last parts of the paths of the objects in a folder, and of its folders.
     async fn list(&self, folder: &str) -> Result<[Vec<String>; 2]> {
         let found = self.request("", self.store.list_with_delimiter(Some(&folder.into()))).await?;
-        if matches!(self.location, Location::Directory(_))
-            && found.objects.is_empty()
-            && found.common_prefixes.is_empty()
-        {
-            // The library takes a directory that may be read but not searched for an empty one. Looking for a file in it fails.
+        if self.directory.is_some() && found.objects.is_empty() && found.common_prefixes.is_empty() {
+            // The library takes a directory that is gone, or may not be searched, for an empty one. Looking for a file in it fails.
             self.has(&format!("{folder}/any")).await?;
         }
         let name = |path: &Path| path.filename().map(str::to_owned);
@@ -233,19 +240,14 @@ impl Archive {
         Ok(objects.iter().filter_map(|name| parse_data(name)).collect())
     }
 
-    /// In a directory, an upload that a kill has ended leaves a file that no listing shows. One that stays does no harm.
+    /// In a directory, an upload that a kill has ended leaves a file that no listing shows.
     pub(super) async fn delete_unfinished(&self, folder: &Folder, age: Duration) {
-        let Location::Directory(root) = &self.location else { return };
-        let folders = [DATA, POINTS].map(|name| root.join(format!("{folder}/{name}")));
-        let is_old = move |file: &DirEntry| {
-            file.metadata().and_then(|it| it.modified()).is_ok_and(|at| at.elapsed().is_ok_and(|it| it >= age))
+        let folder = folder.clone();
+        let delete = move |directory: &Directory| {
+            directory.delete_unfinished(&folder, age);
+            Ok(())
         };
-        let delete = move || {
-            let files = folders.iter().flat_map(fs::read_dir).flatten().flatten();
-            let unfinished = files.filter(|file| file.file_name().as_encoded_bytes().contains(&b'#') && is_old(file));
-            unfinished.for_each(|file| _ = fs::remove_file(file.path()));
-        };
-        let _ = tokio::task::spawn_blocking(delete).await;
+        let _ = self.in_directory(delete).await;
     }
 
     /// What is gone already is no error.

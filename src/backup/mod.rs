@@ -31,6 +31,7 @@ pub(crate) mod archive;
 mod base;
 pub(crate) mod catalog;
 pub(crate) mod contents;
+mod directory;
 mod expiry;
 pub(crate) mod export;
 pub(crate) mod names;

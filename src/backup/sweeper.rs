@@ -81,6 +81,7 @@ async fn mark(archive: &Archive, folder: &Folder) -> Result<PointName> {
         return Ok(mark);
     }
     let mark = PointName { time: now().max(last.map_or(0, |name| name.time + 1)), parent: 0, kind: PointKind::Deleted };
+    archive.create_folder(folder).await?;
     archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
     Ok(mark)
 }

@@ -137,7 +137,6 @@ impl Chain {
     /// Writes a point. After an error the chain has to be loaded again.
     pub(super) async fn step(&mut self, context: &Rc<Context>, stream: &Stream, may_merge: bool) -> Result<Written> {
         let (archive, folder) = (&context.archive, &stream.folder);
-        archive.prepare(&folder.source).await?;
         // Somebody may have emptied the archive.
         if let Some(base) = &self.base
             && !archive.has(&folder.point(base.name)).await?
@@ -171,6 +170,9 @@ impl Chain {
         // A partial point is replaced by its child.
         let mut partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);
         let mut items = description.items.peekable();
+        if self.newest.is_none() {
+            archive.create_folder(folder).await?;
+        }
         if self.newest.is_none() && (live.messages() > 0 || items.peek().is_some()) {
             let name = *partial.insert(PointName { time: time - 1, parent: 0, kind: PointKind::Partial });
             archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;

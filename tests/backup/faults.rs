@@ -35,6 +35,21 @@ fn publishers_go_on_while_the_archive_is_away_and_all_is_written_when_it_is_back
 }
 
 #[test]
+fn a_stream_that_is_deleted_while_the_archive_is_away_is_marked_when_that_is_back() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let (place, away) = (archive.dir.path(), origin.config.dir.path().join("away"));
+    fs::rename(place, &away).unwrap();
+    origin.api.expect("STREAM.DELETE.S", &json!({}));
+    for _ in 0..2 {
+        assert_eq!(try_back_up(&origin.server, &[]).code, Some(1));
+    }
+    fs::rename(away, place).unwrap();
+    wait_until("it is marked", 2 * TIMEOUT, || {
+        archive.objects("points").iter().any(|point| point.extension().is_some_and(|it| it == "deleted"))
+    });
+}
+
+#[test]
 fn damage_is_found_leaves_no_half_stream_and_is_made_good_by_a_full_backup() {
     let (archive, mut origin) = Origin::backed_up(50, 200_000);
     let mut target = Origin::start_with("jetstream { store_dir: store }");

@@ -47,11 +47,21 @@ pub(super) async fn create(archive: &Archive, folder: &Folder, witness: Option<&
     if let Some(witness) = witness {
         require(archive, witness).await?;
     }
-    archive.put_sealed(&folder.anchor(), []).await
+    archive.create_folder(folder).await?;
+    archive.put_sealed(&folder.anchor(), []).await?;
+    // The disk may have gone meanwhile, and this anchor would vouch for what is below it.
+    if let Some(witness) = witness
+        && !archive.has(&witness.anchor()).await?
+    {
+        return archive.delete(&[folder.anchor()]).await.and(Err(absent(witness)));
+    }
+    Ok(())
 }
 
 pub(super) async fn require(archive: &Archive, folder: &Folder) -> Result<()> {
-    let path = folder.anchor();
-    let absent = || Error::Failed(format!("the archive has no file {path}: is it the right one?"));
-    archive.has(&path).await?.then_some(()).ok_or_else(absent)
+    archive.has(&folder.anchor()).await?.then_some(()).ok_or_else(|| absent(folder))
+}
+
+fn absent(folder: &Folder) -> Error {
+    Error::Failed(format!("the archive has no file {}: is it the right one?", folder.anchor()))
 }
