@@ -21,7 +21,7 @@ pub(super) struct Base {
 /// of time, and may have removed others.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kinship {
-    /// It was written here, or the stream has been seen with the same last number and time.
+    /// It was written here, or the stream has been seen with the same last message.
     Known,
     /// The numbers allow it.
     Possible,
@@ -64,8 +64,17 @@ impl Base {
         damaged.iter().chain(&passed_over).any(|seqs| self.live.count(seqs.clone()) > live.count(seqs.clone()))
     }
 
-    /// Whether the stream has come from here. If the last message that both have is the same, all before it are.
-    pub(super) async fn leads_to(&self, context: &Context, folder: &Folder, captured: &Capture) -> Result<bool> {
+    /// Whether the stream has come from here.
+    pub(super) async fn leads_to(&mut self, context: &Context, folder: &Folder, captured: &Capture) -> Result<bool> {
+        let follows = self.compare(context, folder, captured).await?;
+        if follows && self.kinship == Kinship::Possible {
+            self.kinship = Kinship::Known;
+        }
+        Ok(follows)
+    }
+
+    /// If the last message that both have is the same, all before it are.
+    async fn compare(&self, context: &Context, folder: &Folder, captured: &Capture) -> Result<bool> {
         if !captured.live.may_follow(&self.live) {
             return Ok(false);
         }

@@ -53,7 +53,7 @@ struct Tracked {
     /// The archive has all from before.
     covered: Instant,
     wants_full: bool,
-    /// `None` until it is read, after a failed write, and during a step.
+    /// `None` before its first step, and during one.
     chain: Option<Chain>,
     /// It is in the queue, or has a step.
     is_busy: bool,
@@ -74,7 +74,7 @@ struct Order {
 /// Of a step.
 #[derive(Default)]
 struct Outcome {
-    chain: Option<Chain>,
+    chain: Chain,
     covered: Option<Instant>,
     /// All messages were to be written again. That is tried once: if it fails, the changes alone may still get through.
     was_full: bool,
@@ -239,7 +239,8 @@ impl<'a> Scheduler<'a> {
         };
         self.retries += usize::from(tracked.failure.is_some());
         self.steps.spawn_local(async move {
-            let mut outcome = Outcome { chain, was_full: order.is_full, ..Outcome::default() };
+            let mut outcome =
+                Outcome { chain: chain.unwrap_or_default(), was_full: order.is_full, ..Outcome::default() };
             outcome.failure = step(&context, &stream, order, &mut outcome).await.err();
             (folder, outcome)
         });
@@ -250,8 +251,8 @@ impl<'a> Scheduler<'a> {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
         self.retries -= usize::from(tracked.failure.is_some());
         tracked.wants_full &= !outcome.was_full;
-        tracked.saved = outcome.chain.as_ref().and_then(Chain::fingerprint);
-        (tracked.chain, tracked.covered) = (outcome.chain, outcome.covered.unwrap_or(tracked.covered));
+        tracked.saved = outcome.chain.fingerprint();
+        (tracked.chain, tracked.covered) = (Some(outcome.chain), outcome.covered.unwrap_or(tracked.covered));
         tracked.compare(self.listed_at);
         let failure = outcome.failure.map(|error| format!("{}: {error}", describe(&tracked.stream.identity)));
         let new_pause = if failure.is_some() { MERGE_PAUSE_STEPS } else { 0 };
@@ -295,11 +296,10 @@ async fn step(
     Order { listed, is_full, may_merge }: Order,
     outcome: &mut Outcome,
 ) -> Result<()> {
-    // A write that has failed may have had its effect, so the chain is read again after one.
-    let mut chain = match outcome.chain.take() {
-        Some(chain) => chain,
-        None => Chain::load(context, stream).await?,
-    };
+    let chain = &mut outcome.chain;
+    if !chain.is_loaded {
+        chain.load(context, stream).await?;
+    }
     if is_full {
         chain.request_full();
     }
@@ -307,7 +307,7 @@ async fn step(
     if listed.is_some() && listed != chain.fingerprint() {
         Written { covered: outcome.covered, failure } = chain.step(context, stream, may_merge).await?;
     }
-    let (chain, now) = (outcome.chain.insert(chain), now());
+    let now = now();
     if chain.expires_at.is_some_and(|at| at <= now) {
         chain.expires_at = expiry::run(&context.archive, &stream.folder, now, context.retention_ns).await?;
     }

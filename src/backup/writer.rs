@@ -50,7 +50,10 @@ pub(super) struct Stream {
 }
 
 /// Where the backup of a stream stands.
+#[derive(Default)]
 pub(super) struct Chain {
+    /// Not after a failed write, which may have had its effect.
+    pub(super) is_loaded: bool,
     /// The last name among its points.
     newest: Option<PointName>,
     /// The time of the last complete one.
@@ -94,39 +97,47 @@ impl Context {
 
 impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
-    pub(super) async fn load(context: &Context, Stream { folder, identity, shard, place }: &Stream) -> Result<Self> {
-        let names = context.archive.points(folder).await?;
-        let (mut base, mut has_former_key) = (None, false);
-        if let Some(&name) = names.iter().rfind(|name| name.kind != PointKind::Deleted) {
-            match context.archive.point(folder, name).await {
-                Ok((point, has_present_key)) => {
-                    let present = ask(&*context.shards, *shard, |answer| Task::Live(*place, answer)).await?;
-                    base = Live::decode(&point.live).map(|live| Base::read(name, point, live, present));
-                    has_former_key = !has_present_key;
-                }
-                Err(error @ Error::Failed(_)) => return Err(error),
-                Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(identity)),
+    pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
+        let names = context.archive.points(&stream.folder).await?;
+        let last = names.iter().copied().rfind(|name| name.kind != PointKind::Deleted);
+        if let Some(base) = self.base.take_if(|base| Some(base.name) != last) {
+            context.is_doubted.set(context.is_doubted.get() || !names.contains(&base.name));
+        }
+        // A base that stays keeps what is known of it. Finding that out again may need the tier.
+        if self.base.is_none() {
+            (self.has_former_key, self.before_loss) = (false, None);
+            if let Some(name) = last {
+                self.read_base(context, stream, name).await?;
             }
         }
-        if has_former_key {
+        self.newest = names.last().copied();
+        self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
+        (self.expires_at, self.is_loaded) = (expiry::next(&names, context.retention_ns), true);
+        Ok(())
+    }
+
+    async fn read_base(&mut self, context: &Context, stream: &Stream, name: PointName) -> Result<()> {
+        let Stream { folder, identity, shard, place } = stream;
+        match context.archive.point(folder, name).await {
+            Ok((point, has_present_key)) => {
+                let present = ask(&*context.shards, *shard, |answer| Task::Live(*place, answer)).await?;
+                self.base = Live::decode(&point.live).map(|live| Base::read(name, point, live, present));
+                self.before_loss = self.base.as_ref().and_then(|base| base.point.before_loss);
+                self.has_former_key = !has_present_key;
+            }
+            Err(error @ Error::Failed(_)) => return Err(error),
+            Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(identity)),
+        }
+        if self.has_former_key {
             tracing::info!("Backup: {} is written anew, for another key", describe(identity));
         }
-        let before_loss = base.as_ref().and_then(|base| base.point.before_loss);
-        Ok(Self {
-            newest: names.last().copied(),
-            complete_at: names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time),
-            base,
-            has_former_key,
-            wants_full: false,
-            before_loss,
-            expires_at: expiry::next(&names, context.retention_ns),
-        })
+        Ok(())
     }
 
     /// That of the stream as the archive has it.
     pub(super) fn fingerprint(&self) -> Option<u64> {
         let is_current = |base: &&Base| Some(base.name) == self.newest && !self.has_former_key && !self.wants_full;
-        self.base.as_ref().filter(is_current).and_then(Base::fingerprint)
+        self.base.as_ref().filter(|base| self.is_loaded && is_current(base)).and_then(Base::fingerprint)
     }
 
     /// Has all messages and items written again.
@@ -134,15 +145,23 @@ impl Chain {
         self.wants_full = true;
     }
 
-    /// Writes a point. After an error the chain has to be loaded again.
+    /// Writes a point. An error ends a full backup, since the changes alone may still get through.
     pub(super) async fn step(&mut self, context: &Rc<Context>, stream: &Stream, may_merge: bool) -> Result<Written> {
+        self.write_point(context, stream, may_merge).await.inspect_err(|_| {
+            (self.is_loaded, self.wants_full) = (false, false);
+            if let Some(base) = &mut self.base {
+                base.point.rewrite_from = None;
+            }
+        })
+    }
+
+    async fn write_point(&mut self, context: &Rc<Context>, stream: &Stream, may_merge: bool) -> Result<Written> {
         let (archive, folder) = (&context.archive, &stream.folder);
         // Somebody may have emptied the archive.
         if let Some(base) = &self.base
             && !archive.has(&folder.point(base.name)).await?
         {
-            context.is_doubted.set(true);
-            *self = Self { wants_full: self.wants_full, ..Self::load(context, stream).await? };
+            self.load(context, stream).await?;
         }
         let (begun, rewrite_from) = (Instant::now(), self.rewrite_from());
         let Draft { capture, time, last_gap, kept } = self.draft(context, stream, may_merge).await?;
@@ -229,13 +248,14 @@ impl Chain {
 
     /// Gives the base up if the next point cannot build on it.
     async fn draft(&mut self, context: &Context, stream: &Stream, may_merge: bool) -> Result<Draft> {
-        let (shards, &Stream { shard, place, .. }) = (&*context.shards, stream);
+        let (shards, &Stream { shard, place, .. }, rewrite_from) = (&*context.shards, stream, self.rewrite_from());
         let capture = async |after, anchor| -> Result<_> {
             let capture = ask(shards, shard, |answer| Task::Capture { place, after, anchor, answer }).await?;
             Ok((capture, now(), ask(shards, shard, |answer| Task::Gaps(place, answer)).await?))
         };
-        if let Some(base @ Base { name, point, live, .. }) = &self.base {
-            let kept = match self.rewrite_from() {
+        if let Some(base) = &mut self.base {
+            let Base { name, point, live, .. } = &*base;
+            let kept = match rewrite_from {
                 Some(from) => point.chunks.iter().copied().filter(|chunk| chunk.last < from).collect(),
                 None if may_merge && name.kind == PointKind::Complete => chunks_to_keep(&point.chunks, live),
                 None => point.chunks.clone(),

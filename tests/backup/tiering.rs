@@ -360,6 +360,26 @@ fn a_backup_goes_on_beside_a_tier_that_has_lost_what_the_backup_has() {
 }
 
 #[test]
+fn a_full_backup_that_needs_a_tier_which_is_away_keeps_no_later_message_out() {
+    let (backup, archive) = (Archive::directory(), Archive::directory());
+    let text = (text(&archive, "1h") + &backup.block("")).replace("] }\n\nleat {", "]\n");
+    let mut origin = Origin::start_with(&text);
+    origin.create("S", &json!({}));
+    origin.grow(100);
+    await_archived(&origin.server);
+    back_up(&origin.server);
+    origin.restart();
+    // With this message in the cache, the full backup gets a point.
+    assert_eq!(origin.get(&json!({"seq": 1}))["message"]["seq"], 1);
+    fs::rename(archive.dir.path(), origin.config.dir.path().join("away")).unwrap();
+
+    assert_eq!(try_back_up(&origin.server, &["--full"]).code, Some(1));
+    origin.grow(1);
+    wait_until("the backup goes on", 3 * TIMEOUT, || try_back_up(&origin.server, &[]).code == Some(0));
+    assert_delivers(&mut backup.restored("").api, "S", &json!({}), 1..=101);
+}
+
+#[test]
 fn one_message_of_a_bucket_takes_two_requests_and_a_backup_has_them_all() {
     let (_process, archive) = bucket::start();
     let with_backup = text(&archive, "1h") + &archive.block("");
