@@ -187,7 +187,10 @@ impl<'a> Scheduler<'a> {
                 (tracked.chain, tracked.saved) = (None, None);
             }
         }
-        self.context.is_doubted.set(false);
+        if self.context.is_doubted.replace(false) {
+            // They may have listed another disk.
+            self.sweeps = Sweeps::default();
+        }
         self.next_audit = Instant::now() + AUDIT_INTERVAL;
         Ok(())
     }

@@ -68,11 +68,11 @@ pub(super) struct Chain {
     pub(super) expires_at: Option<Time>,
 }
 
-/// What a step has come to that has written a point.
+/// What a step has come to after which the chain can go on.
 pub(super) struct Written {
     /// If that is complete, it has all from before.
     pub(super) covered: Option<Instant>,
-    /// A message that was to be uploaded could not be read.
+    /// A message that was to be uploaded could not be read, or an object is gone.
     pub(super) failure: Option<Error>,
 }
 
@@ -229,6 +229,9 @@ impl Chain {
         let parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
         let name = PointName { time, parent, kind: if is_complete { PointKind::Complete } else { PointKind::Partial } };
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
+        if is_complete && let Some(failure) = self.withdraw_if_emptied(context, stream, name, &point).await? {
+            return Ok(Written { covered: None, failure: Some(failure) });
+        }
         if let Some(partial) = partial {
             // If it stays, it expires like any other.
             let _ = archive.delete(&[folder.point(partial)]).await;
@@ -239,6 +242,27 @@ impl Chain {
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
         (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live)), false);
         Ok(Written { covered: is_complete.then_some(begun), failure })
+    }
+
+    /// If the archive was emptied while a point was written, all later ones would name objects that are gone. Its oldest one tells.
+    async fn withdraw_if_emptied(
+        &mut self,
+        context: &Context,
+        stream: &Stream,
+        name: PointName,
+        point: &Point,
+    ) -> Result<Option<Error>> {
+        let chunks = point.chunks.iter().map(|chunk| &chunk.object);
+        let Some(oldest) = chunks.chain(&point.parts).min_by_key(|object| object.name().0) else { return Ok(None) };
+        let path = stream.folder.data(oldest.name());
+        if context.archive.has(&path).await? {
+            return Ok(None);
+        }
+        context.is_doubted.set(true);
+        context.archive.delete(&[stream.folder.point(name)]).await?;
+        self.load(context, stream).await?;
+        self.base.take_if(|base| base.point.objects().any(|object| object.name() == oldest.name()));
+        Ok(Some(Error::Failed(format!("{path} is missing, so the stream is written anew"))))
     }
 
     /// See [`Point::rewrite_from`].

@@ -35,6 +35,17 @@ fn publishers_go_on_while_the_archive_is_away_and_all_is_written_when_it_is_back
 }
 
 #[test]
+fn no_point_builds_on_one_that_an_emptying_of_the_archive_has_missed() {
+    let (archive, mut origin) = Origin::backed_up(5, 10);
+    archive.objects("data").into_iter().for_each(|path| fs::remove_file(path).unwrap());
+    origin.fill("S", 5, 10);
+    let failed = try_back_up(&origin.server, &[]);
+    assert!(failed.code == Some(1) && failed.stderr.contains("is written anew"), "{}", failed.stderr);
+    back_up(&origin.server);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
 fn a_stream_that_is_deleted_while_the_archive_is_away_is_marked_when_that_is_back() {
     let (archive, mut origin) = Origin::backed_up(1, 10);
     let (place, away) = (archive.dir.path(), origin.config.dir.path().join("away"));
