@@ -37,7 +37,7 @@ pub(super) struct Scheduler<'a> {
     /// Those among the steps.
     retries: usize,
     sweeps: Sweeps,
-    /// When the last listing began that has succeeded.
+    /// When the listing of the last round began.
     listed_at: Instant,
     listing_failure: Option<String>,
     reported_at: Instant,
@@ -121,16 +121,19 @@ impl<'a> Scheduler<'a> {
 
     /// Never returns. Dropping it ends all work.
     pub(super) async fn run(mut self, interval: Duration) {
-        let mut next_listing = Instant::now();
+        let (mut round_at, mut next_listing) = (Instant::now(), Instant::now());
         loop {
             let has_failed = tokio::select! {
                 () = tokio::time::sleep_until(next_listing.into()) => {
-                    next_listing = next_round(interval);
-                    self.listing_failure = self.list().await.err().map(|error| self.shared.note_failure(error.to_string()));
+                    let is_due = round_at <= Instant::now();
+                    round_at = if is_due { next_round(interval) } else { round_at };
+                    next_listing = round_at;
+                    let listed = self.list(is_due || self.listing_failure.is_some() || self.context.is_doubted.get()).await;
+                    self.listing_failure = listed.err().map(|error| self.shared.note_failure(error.to_string()));
                     self.listing_failure.is_some()
                 }
                 () = self.shared.requested.notified() => {
-                    (next_listing, self.next_audit) = (Instant::now(), Instant::now());
+                    [round_at, next_listing, self.next_audit] = [Instant::now(); 3];
                     false
                 }
                 Some(step) = self.steps.join_next() => self.end_step(step.expect("no step is aborted")),
@@ -150,7 +153,8 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    async fn list(&mut self) -> Result<()> {
+    /// Between two rounds it is only for what has failed, and the changes of other streams wait.
+    async fn list(&mut self, is_round: bool) -> Result<()> {
         let begun = Instant::now();
         if self.context.is_doubted.get() || self.next_audit <= begun {
             self.audit().await?;
@@ -174,7 +178,7 @@ impl<'a> Scheduler<'a> {
             }
         }
         self.sweeps.begin(&self.context, sources, &Vec::from_iter(all.iter().map(|(folder, ..)| folder)));
-        self.take_streams(all, begun, full_requests > 0);
+        self.take_streams(all, if is_round { begun } else { self.listed_at }, full_requests > 0);
         self.shared.take_full_requests(full_requests);
         Ok(())
     }
@@ -195,7 +199,7 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
-    fn take_streams(&mut self, all: Vec<(Folder, usize, Listed)>, begun: Instant, wants_full: bool) {
+    fn take_streams(&mut self, all: Vec<(Folder, usize, Listed)>, listed_at: Instant, wants_full: bool) {
         let mut former = std::mem::take(&mut self.streams);
         for (folder, shard, Listed { place, identity, fingerprint, .. }) in all {
             let Some(fingerprint) = fingerprint else { continue };
@@ -214,8 +218,8 @@ impl<'a> Scheduler<'a> {
                     merge_pause: 0,
                 },
             };
-            tracked.compare(begun);
-            if !tracked.is_busy && tracked.has_work(begun) {
+            tracked.compare(listed_at);
+            if !tracked.is_busy && tracked.has_work(listed_at) {
                 tracked.is_busy = true;
                 let queue = if tracked.failure.is_some() { &mut self.retry_queue } else { &mut self.queue };
                 queue.push_back(folder.clone());
@@ -224,7 +228,7 @@ impl<'a> Scheduler<'a> {
         }
         // A second step must not begin beside the one that is under way, should the stream come back.
         self.streams.extend(former.into_iter().filter(|(_, tracked)| tracked.is_busy));
-        self.listed_at = begun;
+        self.listed_at = listed_at;
     }
 
     fn next_in_turn(&mut self) -> Option<Folder> {

@@ -104,6 +104,23 @@ fn a_stream_whose_first_backup_has_not_ended_is_named_and_fails_no_other_choice(
 }
 
 #[test]
+fn the_retries_of_one_stream_give_the_others_no_points() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let data = archive.objects("data")[0].parent().unwrap().to_owned();
+    fs::remove_dir_all(&data).and_then(|()| fs::write(&data, "")).unwrap();
+    origin.create("OTHER", &json!({}));
+    origin.fill("S", 1, 10);
+    assert_eq!(try_back_up(&origin.server, &[]).code, Some(1));
+    wait_until("the other one is there", TIMEOUT, || archive.list().len() == 2);
+    let points = archive.objects("points").len();
+    origin.fill("OTHER", 1, 10);
+    let failures = || Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "");
+    let before = failures();
+    wait_until("it has failed twice more", 3 * TIMEOUT, || failures() >= before + 2);
+    assert_eq!(archive.objects("points").len(), points);
+}
+
+#[test]
 fn numbers_that_a_restored_volume_gives_again_are_written_again() {
     let archive = Archive::directory();
     let mut origin = Origin::start(&archive, "");
