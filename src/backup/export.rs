@@ -42,6 +42,8 @@ pub(crate) enum Task {
     List(Option<Place>, Answer<(Vec<Listed>, Option<Place>)>),
     Capture {
         place: Place,
+        /// As it was listed.
+        term: Option<u64>,
         /// Later messages are held.
         after: u64,
         anchor: AnchorQuery,
@@ -96,6 +98,8 @@ pub(crate) enum Existing {
 #[derive(Debug)]
 pub(crate) struct Listed {
     pub(crate) place: Place,
+    /// That of its leader, if it is replicated. In another term it may have another history.
+    pub(crate) term: Option<u64>,
     pub(crate) protocol: Protocol,
     pub(crate) identity: Identity,
     /// Changes with the messages, the configuration and the consumers. `None` unless the stream is served here.

@@ -55,6 +55,8 @@ struct Tracked {
     wants_full: bool,
     /// `None` before its first step, and during one.
     chain: Option<Chain>,
+    /// Then `saved` and `chain` may be of another history of the stream, or of another archive. The next step reads them anew.
+    is_stale: bool,
     /// It is in the queue, or has a step.
     is_busy: bool,
     failure: Option<String>,
@@ -93,7 +95,7 @@ impl Tracked {
 
     /// Takes the fingerprint of a listing that has begun at that time.
     fn compare(&mut self, listed_at: Instant) {
-        if self.saved == Some(self.fingerprint) && !self.wants_full {
+        if self.saved == Some(self.fingerprint) && !self.wants_full && !self.is_stale {
             self.covered = self.covered.max(listed_at);
         }
     }
@@ -201,11 +203,17 @@ impl<'a> Scheduler<'a> {
 
     fn take_streams(&mut self, all: Vec<(Folder, usize, Listed)>, listed_at: Instant, wants_full: bool) {
         let mut former = std::mem::take(&mut self.streams);
-        for (folder, shard, Listed { place, identity, fingerprint, .. }) in all {
+        for (folder, shard, Listed { place, term, identity, fingerprint, .. }) in all {
             let Some(fingerprint) = fingerprint else { continue };
-            let stream = Stream { folder: folder.clone(), identity, shard, place };
+            let stream = Stream { folder: folder.clone(), identity, shard, place, term };
             let mut tracked = match former.remove(&folder) {
-                Some(known) => Tracked { stream, fingerprint, wants_full: wants_full || known.wants_full, ..known },
+                Some(known) => Tracked {
+                    is_stale: known.is_stale || (known.stream.place, known.stream.term) != (place, term),
+                    stream,
+                    fingerprint,
+                    wants_full: wants_full || known.wants_full,
+                    ..known
+                },
                 None => Tracked {
                     stream,
                     fingerprint,
@@ -213,6 +221,7 @@ impl<'a> Scheduler<'a> {
                     covered: self.listed_at,
                     wants_full,
                     chain: None,
+                    is_stale: false,
                     is_busy: false,
                     failure: None,
                     merge_pause: 0,
@@ -238,7 +247,10 @@ impl<'a> Scheduler<'a> {
 
     fn begin_step(&mut self, folder: Folder) {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
-        let (context, stream, chain) = (self.context.clone(), tracked.stream.clone(), tracked.chain.take());
+        let is_stale = std::mem::take(&mut tracked.is_stale);
+        let chain = tracked.chain.take().filter(|_| !is_stale).unwrap_or_default();
+        tracked.saved.take_if(|_| is_stale);
+        let (context, stream) = (self.context.clone(), tracked.stream.clone());
         let order = Order {
             listed: tracked.is_behind(self.listed_at).then_some(tracked.fingerprint),
             is_full: tracked.wants_full,
@@ -246,8 +258,7 @@ impl<'a> Scheduler<'a> {
         };
         self.retries += usize::from(tracked.failure.is_some());
         self.steps.spawn_local(async move {
-            let mut outcome =
-                Outcome { chain: chain.unwrap_or_default(), was_full: order.is_full, ..Outcome::default() };
+            let mut outcome = Outcome { chain, was_full: order.is_full, ..Outcome::default() };
             outcome.failure = step(&context, &stream, order, &mut outcome).await.err();
             (folder, outcome)
         });

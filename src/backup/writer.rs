@@ -47,6 +47,8 @@ pub(super) struct Stream {
     pub(super) identity: Identity,
     pub(super) shard: usize,
     pub(super) place: Place,
+    /// See [`Listed::term`](super::export::Listed::term).
+    pub(super) term: Option<u64>,
 }
 
 /// Where the backup of a stream stands.
@@ -117,7 +119,7 @@ impl Chain {
     }
 
     async fn read_base(&mut self, context: &Context, stream: &Stream, name: PointName) -> Result<()> {
-        let Stream { folder, identity, shard, place } = stream;
+        let Stream { folder, identity, shard, place, .. } = stream;
         match context.archive.point(folder, name).await {
             Ok((point, has_present_key)) => {
                 let present = ask(&*context.shards, *shard, |answer| Task::Live(*place, answer)).await?;
@@ -272,9 +274,10 @@ impl Chain {
 
     /// Gives the base up if the next point cannot build on it.
     async fn draft(&mut self, context: &Context, stream: &Stream, may_merge: bool) -> Result<Draft> {
-        let (shards, &Stream { shard, place, .. }, rewrite_from) = (&*context.shards, stream, self.rewrite_from());
+        let (shards, &Stream { shard, place, term, .. }, rewrite_from) =
+            (&*context.shards, stream, self.rewrite_from());
         let capture = async |after, anchor| -> Result<_> {
-            let capture = ask(shards, shard, |answer| Task::Capture { place, after, anchor, answer }).await?;
+            let capture = ask(shards, shard, |answer| Task::Capture { place, term, after, anchor, answer }).await?;
             Ok((capture, now(), ask(shards, shard, |answer| Task::Gaps(place, answer)).await?))
         };
         if let Some(base) = &mut self.base {

@@ -31,6 +31,11 @@ fn text(archive: &Archive, retention: &str) -> String {
     format!("jetstream {{ store_dir: store, max_file_store: 3MB }}\n{SYSTEM}{}", block(archive, retention))
 }
 
+/// For a configuration that ends with a [`block`].
+fn with_backup(tiered: &str, backup: &Archive) -> String {
+    format!("{tiered}{}", backup.block("")).replace("] }\n\nleat {", "]\n")
+}
+
 fn payload(seq: u64) -> String {
     let mut random = fastrand::Rng::with_seed(seq);
     std::iter::repeat_with(|| random.alphanumeric()).take(BYTES).collect()
@@ -330,17 +335,50 @@ fn a_backup_waits_for_the_archived_message_that_tells_two_histories_apart() {
     origin.restart();
     origin.server.await_stderr("Backup fails");
     assert_eq!(backup.list()[0]["messages"], 2);
-    origin.config.rewrite(&(tiered + &backup.block("")).replace("] }\n\nleat {", "]\n"));
+    origin.config.rewrite(&with_backup(&tiered, &backup));
     origin.restart();
     back_up(&origin.server);
     assert!(backup.restored("").contents("S") == origin.contents("S"));
 }
 
 #[test]
+fn a_leader_that_has_set_its_copy_aside_mixes_no_histories_in_the_backup() {
+    let (backup, archive) = (Archive::directory(), Archive::directory());
+    let blocks = with_backup(&block(&archive, "1h"), &backup);
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &blocks);
+    cluster.caller(0).expect("STREAM.CREATE.S", &json!({"name": "S", "num_replicas": 3}));
+    cluster.await_current("S");
+    let snapshots = [0, 1].map(|server| cluster.snapshot(server));
+    (0..2).for_each(|server| cluster.restart(server));
+    cluster.make_leader("S", 2);
+    cluster.caller(2).store("S", "given up");
+    back_up(&cluster[2]);
+
+    cluster.pause(2);
+    (0..2).for_each(|server| cluster.restore(server, &snapshots[server]));
+    (0..2).for_each(|server| cluster.restart(server));
+    let mut caller = cluster.caller(0);
+    (1..=50).for_each(|seq| assert_eq!(caller.store("S", &payload(seq)), seq));
+    await_archived(&cluster[0]);
+    cluster.resume(2);
+    let has_yielded = |server: usize| cluster[server].stderr().contains("stream 'A > S' has gone on");
+    wait_until("one history is set aside", ELECTION, || has_yielded(2) || has_yielded(0) && has_yielded(1));
+    cluster.make_leader("S", 2);
+    back_up(&cluster[2]);
+    let mut target = Origin::start_with("jetstream { store_dir: store }");
+    backup.run(&format!("restore --account A --replicas 1 --server {}", target.server.url()), 0);
+    let mut caller = cluster.caller(2);
+    let last = caller.expect("STREAM.INFO.S", &Value::Null)["state"]["last_seq"].take();
+    assert_eq!(target.api.stream_state("S")["last_seq"], last);
+    for request in [json!({"seq": 1}), json!({"seq": last})] {
+        assert!(target.get(&request)["message"] == caller.expect("STREAM.MSG.GET.S", &request)["message"], "{request}");
+    }
+}
+
+#[test]
 fn a_backup_goes_on_beside_a_tier_that_has_lost_what_the_backup_has() {
     let (backup, archive) = (Archive::directory(), Archive::directory());
-    let text = (text(&archive, "1h") + &backup.block("")).replace("] }\n\nleat {", "]\n");
-    let mut origin = Origin::start_with(&text);
+    let mut origin = Origin::start_with(&with_backup(&text(&archive, "1h"), &backup));
     origin.create("S", &json!({}));
     origin.grow(100);
     await_archived(&origin.server);
@@ -362,8 +400,7 @@ fn a_backup_goes_on_beside_a_tier_that_has_lost_what_the_backup_has() {
 #[test]
 fn a_full_backup_that_needs_a_tier_which_is_away_keeps_no_later_message_out() {
     let (backup, archive) = (Archive::directory(), Archive::directory());
-    let text = (text(&archive, "1h") + &backup.block("")).replace("] }\n\nleat {", "]\n");
-    let mut origin = Origin::start_with(&text);
+    let mut origin = Origin::start_with(&with_backup(&text(&archive, "1h"), &backup));
     origin.create("S", &json!({}));
     origin.grow(100);
     await_archived(&origin.server);
@@ -382,8 +419,7 @@ fn a_full_backup_that_needs_a_tier_which_is_away_keeps_no_later_message_out() {
 #[test]
 fn one_message_of_a_bucket_takes_two_requests_and_a_backup_has_them_all() {
     let (_process, archive) = bucket::start();
-    let with_backup = text(&archive, "1h") + &archive.block("");
-    let mut origin = Origin::start_with(&with_backup.replace("] }\n\nleat {", "]\n"));
+    let mut origin = Origin::start_with(&with_backup(&text(&archive, "1h"), &archive));
     origin.create("S", &json!({}));
     for _ in 0..2 {
         origin.grow(200);

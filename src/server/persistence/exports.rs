@@ -91,9 +91,9 @@ impl Exports {
                     answer.send(Ok((places.into_iter().filter_map(|place| services.listed(place)).collect(), next)));
             }
             Task::Tier(task) => self.tiers.take(services, task),
-            Task::Capture { place, after, anchor, answer } => {
-                let fingerprint =
-                    (place.instance == self.instance).then(|| services.listed(place)?.fingerprint).flatten();
+            Task::Capture { place, term, after, anchor, answer } => {
+                let listed = (place.instance == self.instance).then(|| services.listed(place)).flatten();
+                let fingerprint = listed.filter(|it| it.term == term).and_then(|it| it.fingerprint);
                 let Some((fingerprint, description)) = fingerprint.and_then(|it| Some((it, services.describe(place)?)))
                 else {
                     return drop(answer.send(Err(GONE.to_owned())));
@@ -280,7 +280,7 @@ impl Services<'_> {
         // A mirror that has copied all again needs a point, or its next removal would pass for a loss.
         let revision = revision.map(|revision| revision ^ self.gaps(place).last_id().unwrap_or(0) as u64);
         let fingerprint = revision.and_then(|revision| fingerprint(&self.logs[place.log].store, place.of, revision));
-        Some(Listed { place, protocol, identity, fingerprint })
+        Some(Listed { place, term: self.logs[place.log].groups.term(place.of), protocol, identity, fingerprint })
     }
 
     fn ties(&self, place @ Place { log, of, .. }: Place) -> Option<Vec<Tie>> {
