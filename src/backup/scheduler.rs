@@ -22,7 +22,7 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// So many steps merge no chunks after one that might have, and has failed. An old message that the store cannot read now must not
 /// keep the new ones out. It is a count, since each of those points is longer than the last.
 const MERGE_PAUSE_STEPS: u32 = 64;
-/// So often one request finds out whether the archive still has the streams that do not change.
+/// So often three requests find out whether the archive still has the streams that do not change.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Progress is reported no more often while steps are under way, since that looks at all streams.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -185,20 +185,31 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
-    /// Has the streams written again whose folders are gone.
+    /// Has all streams compared with the archive again if that was emptied, set back or exchanged.
     async fn audit(&mut self) -> Result<()> {
-        for source in HashSet::<Source>::from_iter(self.streams.keys().map(|folder| folder.source.clone())) {
-            let there = HashSet::<Folder>::from_iter(self.context.archive.folders(&source).await?);
-            for (_, tracked) in self.streams.iter_mut().filter(|(it, _)| it.source == source && !there.contains(it)) {
-                (tracked.chain, tracked.saved) = (None, None);
-            }
-        }
-        if self.context.is_doubted.replace(false) {
-            // They may have listed another disk.
+        if self.context.is_doubted.take() || !self.is_archive_as_known().await? {
+            tracing::warn!("Backup: the archive lacks something that was written to it; is it the right one?");
+            self.streams.values_mut().for_each(|tracked| tracked.is_stale = true);
             self.sweeps = Sweeps::default();
         }
         self.next_audit = Instant::now() + AUDIT_INTERVAL;
         Ok(())
+    }
+
+    /// Looks for the folders of all streams, and for the latest of their points.
+    async fn is_archive_as_known(&self) -> Result<bool> {
+        let known = self.streams.iter().filter(|(_, tracked)| !tracked.is_stale);
+        let bases = known.filter_map(|(folder, tracked)| Some((folder, tracked.chain.as_ref()?.base()?)));
+        for source in HashSet::<&Source>::from_iter(bases.clone().map(|(folder, _)| &folder.source)) {
+            let there = HashSet::<Folder>::from_iter(self.context.archive.folders(source).await?);
+            if bases.clone().any(|(folder, _)| folder.source == *source && !there.contains(folder)) {
+                return Ok(false);
+            }
+        }
+        match bases.max_by_key(|(_, base)| base.name.time) {
+            Some((folder, base)) => base.is_in(&self.context.archive, folder).await,
+            None => Ok(true),
+        }
     }
 
     fn take_streams(&mut self, all: Vec<(Folder, usize, Listed)>, listed_at: Instant, wants_full: bool) {

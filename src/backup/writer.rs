@@ -16,7 +16,7 @@ use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
-use super::base::Base;
+use super::base::{Base, missing_object};
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
 use super::names::{Folder, PointKind, PointName};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
@@ -35,7 +35,7 @@ pub(super) struct Context {
     pub(super) archive: Archive,
     pub(super) shards: Arc<dyn Shards>,
     pub(super) retention_ns: i64,
-    /// A step has missed a point, so those of other streams may be gone too.
+    /// A step has missed a point or an object, so those of other streams may be gone too.
     pub(super) is_doubted: Cell<bool>,
     buffers: Arc<Semaphore>,
 }
@@ -70,11 +70,11 @@ pub(super) struct Chain {
     pub(super) expires_at: Option<Time>,
 }
 
-/// What a step has come to after which the chain can go on.
+/// What a step has come to that has written a point.
 pub(super) struct Written {
     /// If that is complete, it has all from before.
     pub(super) covered: Option<Instant>,
-    /// A message that was to be uploaded could not be read, or an object is gone.
+    /// A message that was to be uploaded could not be read.
     pub(super) failure: Option<Error>,
 }
 
@@ -112,6 +112,12 @@ impl Chain {
                 self.read_base(context, stream, name).await?;
             }
         }
+        if let Some(base) = &self.base
+            && let Some(error) = missing_object(&context.archive, &stream.folder, &base.point).await?
+        {
+            tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity));
+            self.base = None;
+        }
         self.newest = names.last().copied();
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
         (self.expires_at, self.is_loaded) = (expiry::next(&names, context.retention_ns), true);
@@ -140,6 +146,10 @@ impl Chain {
     pub(super) fn fingerprint(&self) -> Option<u64> {
         let is_current = |base: &&Base| Some(base.name) == self.newest && !self.has_former_key && !self.wants_full;
         self.base.as_ref().filter(|base| self.is_loaded && is_current(base)).and_then(Base::fingerprint)
+    }
+
+    pub(super) fn base(&self) -> Option<&Base> {
+        self.base.as_ref()
     }
 
     /// Has all messages and items written again.
@@ -231,8 +241,9 @@ impl Chain {
         let parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
         let name = PointName { time, parent, kind: if is_complete { PointKind::Complete } else { PointKind::Partial } };
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
-        if is_complete && let Some(failure) = self.withdraw_if_emptied(context, stream, name, &point).await? {
-            return Ok(Written { covered: None, failure: Some(failure) });
+        if is_complete && let Some(error) = missing_object(archive, folder, &point).await? {
+            context.is_doubted.set(true);
+            return archive.delete(&[folder.point(name)]).await.and(Err(error));
         }
         if let Some(partial) = partial {
             // If it stays, it expires like any other.
@@ -244,27 +255,6 @@ impl Chain {
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
         (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live)), false);
         Ok(Written { covered: is_complete.then_some(begun), failure })
-    }
-
-    /// If the archive was emptied while a point was written, all later ones would name objects that are gone. Its oldest one tells.
-    async fn withdraw_if_emptied(
-        &mut self,
-        context: &Context,
-        stream: &Stream,
-        name: PointName,
-        point: &Point,
-    ) -> Result<Option<Error>> {
-        let chunks = point.chunks.iter().map(|chunk| &chunk.object);
-        let Some(oldest) = chunks.chain(&point.parts).min_by_key(|object| object.name().0) else { return Ok(None) };
-        let path = stream.folder.data(oldest.name());
-        if context.archive.has(&path).await? {
-            return Ok(None);
-        }
-        context.is_doubted.set(true);
-        context.archive.delete(&[stream.folder.point(name)]).await?;
-        self.load(context, stream).await?;
-        self.base.take_if(|base| base.point.objects().any(|object| object.name() == oldest.name()));
-        Ok(Some(Error::Failed(format!("{path} is missing, so the stream is written anew"))))
     }
 
     /// See [`Point::rewrite_from`].

@@ -36,12 +36,36 @@ fn publishers_go_on_while_the_archive_is_away_and_all_is_written_when_it_is_back
 
 #[test]
 fn no_point_builds_on_one_that_an_emptying_of_the_archive_has_missed() {
-    let (archive, mut origin) = Origin::backed_up(5, 10);
-    archive.objects("data").into_iter().for_each(|path| fs::remove_file(path).unwrap());
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "interval: 100ms");
+    origin.create("S", &json!({}));
     origin.fill("S", 5, 10);
-    let failed = try_back_up(&origin.server, &[]);
-    assert!(failed.code == Some(1) && failed.stderr.contains("is written anew"), "{}", failed.stderr);
+    let empty = |origin: &Origin| {
+        back_up(&origin.server);
+        archive.objects("data").into_iter().for_each(|path| fs::remove_file(path).unwrap());
+    };
+    empty(&origin);
+    origin.fill("S", 5, 10);
+    origin.server.await_stderr("is written anew");
+    // An idle stream is looked at by the command, and after a start.
+    empty(&origin);
     back_up(&origin.server);
+    archive.run("backup verify", 0);
+    empty(&origin);
+    origin.restart();
+    back_up(&origin.server);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
+fn an_archive_that_is_set_back_gets_the_changes_of_an_idle_stream_again() {
+    let (archive, mut origin) = Origin::backed_up(5, 10);
+    let older = Snapshot::of(archive.dir.path());
+    origin.fill("S", 5, 10);
+    back_up(&origin.server);
+    older.restore(archive.dir.path());
+    back_up(&origin.server);
+    origin.server.await_stderr("the archive lacks something");
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
 }
 
