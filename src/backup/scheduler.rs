@@ -334,8 +334,11 @@ async fn step(
     }
     let mut failure = None;
     if listed.is_some() && listed != chain.fingerprint() {
-        Written { covered: outcome.covered, failure } = chain.step(context, stream, may_merge).await?;
+        let written = chain.step(context, stream, may_merge).await;
+        Written { covered: outcome.covered, failure } =
+            written.unwrap_or_else(|error| Written { covered: None, failure: Some(error) });
     }
+    // Also after a failure, which may be for want of room.
     let now = now();
     if chain.expires_at.is_some_and(|at| at <= now) {
         chain.expires_at = expiry::run(&context.archive, &stream.folder, now, context.retention_ns).await?;

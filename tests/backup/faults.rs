@@ -1,7 +1,7 @@
 //! An archive that is away or damaged, a store that has gone back, a link that breaks, and keys.
 
 use std::fs;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, symlink};
 
 use serde_json::{Value, json};
 
@@ -125,6 +125,22 @@ fn a_stream_whose_first_backup_has_not_ended_is_named_and_fails_no_other_choice(
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
     fs::remove_dir_all(folder.join("points")).unwrap();
     assert!(archive.run("backup verify", 1).contains("points is missing"));
+}
+
+#[test]
+fn points_expire_while_no_new_one_can_be_written() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    origin.api.expect("STREAM.PURGE.S", &json!({}));
+    back_up(&origin.server);
+    let data = archive.objects("data")[0].parent().unwrap().to_owned();
+    // No object can be written through a link to nothing.
+    fs::remove_dir_all(&data).and_then(|()| symlink("nothing", &data)).unwrap();
+    origin.fill("S", 1, 10);
+    origin.config.reload(&origin.server, &Origin::text(&archive, "interval: 100ms, retention: 100ms"));
+    origin.server.await_stderr("Backup fails");
+    wait_until("only the last one is left", TIMEOUT, || archive.objects("points").len() == 1);
 }
 
 #[test]
