@@ -24,7 +24,9 @@ pub(super) struct Uploads<'a> {
     context: &'a Rc<Context>,
     stream: &'a Stream,
     time: Time,
-    under_way: JoinSet<Result<()>>,
+    under_way: JoinSet<Result<String>>,
+    /// The paths of those that have succeeded.
+    done: Vec<String>,
     bytes: usize,
 }
 
@@ -42,7 +44,7 @@ pub(super) struct Added {
 impl<'a> Uploads<'a> {
     /// For the point of that time.
     pub(super) fn new(context: &'a Rc<Context>, stream: &'a Stream, time: Time) -> Self {
-        Self { context, stream, time, under_way: JoinSet::new(), bytes: 0 }
+        Self { context, stream, time, under_way: JoinSet::new(), done: Vec::new(), bytes: 0 }
     }
 
     /// Uploads the messages with these numbers, or the first of them. One that the store has lost stays in its `former` chunk.
@@ -116,21 +118,30 @@ impl<'a> Uploads<'a> {
 
     /// Fails if an earlier one has.
     fn begin(&mut self, object: Object, content: Vec<u8>, buffer: Option<OwnedSemaphorePermit>) -> Result<()> {
-        std::iter::from_fn(|| self.under_way.try_join_next()).try_for_each(|it| it.expect("no upload is aborted"))?;
+        while let Some(outcome) = self.under_way.try_join_next() {
+            self.done.push(outcome.expect("no upload is aborted")?);
+        }
         let (context, folder) = (self.context.clone(), self.stream.folder.clone());
         self.bytes += content.len();
         self.under_way.spawn_local(async move {
-            let outcome = context.archive.put(&folder.source, &folder.data(object.name()), content).await;
+            let path = folder.data(object.name());
+            let outcome = context.archive.put(&folder.source, &path, content).await;
             drop(buffer);
-            outcome
+            outcome.map(|()| path)
         });
         Ok(())
     }
 
-    pub(super) async fn finish(mut self) -> Result<()> {
+    pub(super) async fn finish(&mut self) -> Result<()> {
         while let Some(outcome) = self.under_way.join_next().await {
-            outcome.expect("no upload is aborted")?;
+            self.done.push(outcome.expect("no upload is aborted")?);
         }
         Ok(())
+    }
+
+    /// For those that get no point, and might fill a disk. What stays goes when later points expire.
+    pub(super) async fn discard(mut self) {
+        while self.finish().await.is_err() {}
+        let _ = self.context.archive.delete(&self.done).await;
     }
 }

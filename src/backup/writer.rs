@@ -24,7 +24,8 @@ use super::uploads::{Added, Uploads};
 use super::{Error, Result, expiry, now};
 use crate::base::clock::Time;
 use crate::jetstream::api::time::WireTime;
-use crate::storage::shared::Identity;
+use crate::storage::shared::{Identity, Item};
+use crate::storage::store::Hold;
 use crate::storage::stream::Live;
 
 /// Objects of all streams that are being filled or uploaded, beside those that one slice of messages completes.
@@ -175,7 +176,7 @@ impl Chain {
         {
             self.load(context, stream).await?;
         }
-        let (begun, rewrite_from) = (Instant::now(), self.rewrite_from());
+        let begun = Instant::now();
         let Draft { capture, time, last_gap, kept } = self.draft(context, stream, may_merge).await?;
         let Capture { description, fingerprint, state, live, hold, .. } = capture;
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
@@ -210,33 +211,13 @@ impl Chain {
         }
 
         let mut uploads = Uploads::new(context, stream, time);
-        let is_needed = |chunk: &Chunk| live.count(chunk.seqs()) > 0;
-        let kept = Vec::from_iter(kept.into_iter().filter(is_needed));
-        let former = self.base.as_ref().map_or(&[][..], |base| &base.point.chunks);
-        let Added { chunks, unreadable, is_blocked } =
-            uploads.add_messages(hold, missing(&kept, &live).collect(), former).await?;
-        let failure = match unreadable {
-            Some(why) if is_blocked => Some(Error::Failed(why)),
-            // Whoever has asked for a full backup doubts the former chunks.
-            Some(why) if rewrite_from.is_some() => {
-                Some(Error::Failed(format!("{why}, so its object is not written again")))
+        let (is_complete, failure) = match self.upload(&mut uploads, &mut point, &live, hold, kept, items).await {
+            Ok(uploaded) => uploaded,
+            Err(error) => {
+                uploads.discard().await;
+                return Err(error);
             }
-            _ => None,
         };
-        // Otherwise what was uploaded gets its point, or each retry would upload it again.
-        if let Some(failure) = failure.clone().filter(|_| chunks.is_empty()) {
-            return Err(failure);
-        }
-        let next = chunks.last().map_or(0, |chunk| chunk.last + 1);
-        let unreached = former.iter().filter(|it| it.last >= next).map(|it| Chunk { first: it.first.max(next), ..*it });
-        let unreached = Vec::from_iter(unreached.filter(is_needed));
-        point.rewrite_from = rewrite_from.filter(|from| unreached.iter().any(|it| it.last >= *from)).map(|_| next);
-        point.chunks = kept.into_iter().filter(|chunk| chunk.last < next).chain(chunks).chain(unreached).collect();
-        point.chunks.sort_by_key(|chunk| chunk.first);
-        let is_complete = point.rewrite_from.is_none() && missing(&point.chunks, &live).next().is_none();
-        let known = self.base.as_ref().filter(|_| !self.wants_full).map_or(&[][..], |base| &base.point.parts);
-        point.parts = if is_complete { uploads.add_items(items, known).await? } else { known.to_vec() };
-        uploads.finish().await?;
 
         let parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
         let name = PointName { time, parent, kind: if is_complete { PointKind::Complete } else { PointKind::Partial } };
@@ -255,6 +236,47 @@ impl Chain {
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
         (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live)), false);
         Ok(Written { covered: is_complete.then_some(begun), failure })
+    }
+
+    /// Gives a point its chunks and parts. Returns whether it is complete, and [`Written::failure`].
+    async fn upload(
+        &self,
+        uploads: &mut Uploads<'_>,
+        point: &mut Point,
+        live: &Live,
+        hold: Hold,
+        kept: Vec<Chunk>,
+        items: impl Iterator<Item = Item>,
+    ) -> Result<(bool, Option<Error>)> {
+        let is_needed = |chunk: &Chunk| live.count(chunk.seqs()) > 0;
+        let kept = Vec::from_iter(kept.into_iter().filter(is_needed));
+        let rewrite_from = self.rewrite_from();
+        let former = self.base.as_ref().map_or(&[][..], |base| &base.point.chunks);
+        let Added { chunks, unreadable, is_blocked } =
+            uploads.add_messages(hold, missing(&kept, live).collect(), former).await?;
+        let failure = match unreadable {
+            Some(why) if is_blocked => Some(Error::Failed(why)),
+            // Whoever has asked for a full backup doubts the former chunks.
+            Some(why) if rewrite_from.is_some() => {
+                Some(Error::Failed(format!("{why}, so its object is not written again")))
+            }
+            _ => None,
+        };
+        // Otherwise what was uploaded gets its point, or each retry would upload it again.
+        if let Some(failure) = failure.clone().filter(|_| chunks.is_empty()) {
+            return Err(failure);
+        }
+        let next = chunks.last().map_or(0, |chunk| chunk.last + 1);
+        let unreached = former.iter().filter(|it| it.last >= next).map(|it| Chunk { first: it.first.max(next), ..*it });
+        let unreached = Vec::from_iter(unreached.filter(is_needed));
+        point.rewrite_from = rewrite_from.filter(|from| unreached.iter().any(|it| it.last >= *from)).map(|_| next);
+        point.chunks = kept.into_iter().filter(|chunk| chunk.last < next).chain(chunks).chain(unreached).collect();
+        point.chunks.sort_by_key(|chunk| chunk.first);
+        let is_complete = point.rewrite_from.is_none() && missing(&point.chunks, live).next().is_none();
+        let known = self.base.as_ref().filter(|_| !self.wants_full).map_or(&[][..], |base| &base.point.parts);
+        point.parts = if is_complete { uploads.add_items(items, known).await? } else { known.to_vec() };
+        uploads.finish().await?;
+        Ok((is_complete, failure))
     }
 
     /// See [`Point::rewrite_from`].

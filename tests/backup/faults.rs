@@ -10,6 +10,7 @@ use crate::cluster::network::{Flow, Network};
 use crate::operation::metrics::Metrics;
 use crate::support::cluster::Snapshot;
 use crate::support::config::Config;
+use crate::support::small_disk::SmallDisk;
 use crate::support::{TIMEOUT, wait_until};
 
 #[test]
@@ -141,6 +142,21 @@ fn points_expire_while_no_new_one_can_be_written() {
     origin.config.reload(&origin.server, &Origin::text(&archive, "interval: 100ms, retention: 100ms"));
     origin.server.await_stderr("Backup fails");
     wait_until("only the last one is left", TIMEOUT, || archive.objects("points").len() == 1);
+}
+
+#[test]
+fn a_stream_for_which_the_archive_has_no_room_leaves_that_to_the_others() {
+    crate::harness::require_right_to_mount();
+    let (disk, mut archive) = (SmallDisk::mount(), Archive::directory());
+    archive.url = disk.path().to_owned();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({}));
+    origin.fill("S", 70, 1_000_000);
+    let failed = try_back_up(&origin.server, &[]);
+    assert!(failed.code == Some(1) && failed.stderr.contains("No space left"), "{}", failed.stderr);
+    wait_until("its objects are gone", TIMEOUT, || {
+        files_below(disk.path().as_ref()).iter().all(|path| path.parent().is_some_and(|it| it.ends_with("points")))
+    });
 }
 
 #[test]
