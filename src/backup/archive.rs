@@ -150,7 +150,10 @@ impl Archive {
         if self.directory.is_some() {
             self.traffic.requests.fetch_add(1, Relaxed);
             let path = path.to_owned();
-            self.in_directory(move |directory| directory.write(&path, &parts)).await?;
+            let write = move |directory: &Directory| {
+                directory.write(&path, &parts).map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))
+            };
+            self.in_directory(write).await?;
         } else {
             let object = PutPayload::from_iter(parts.into_iter().map(Bytes::from));
             self.request("", self.store.put(&path.into(), object)).await?;
