@@ -59,7 +59,7 @@ impl Directory {
         let is_old = |file: &DirEntry| {
             file.metadata().and_then(|it| it.modified()).is_ok_and(|at| at.elapsed().is_ok_and(|it| it >= age))
         };
-        let folders = [DATA, POINTS].map(|name| self.root.join(format!("{folder}/{name}")));
+        let folders = ["", DATA, POINTS].map(|name| self.root.join(format!("{folder}/{name}")));
         let files = folders.iter().flat_map(fs::read_dir).flatten().flatten();
         let unfinished = files.filter(|file| file.file_name().to_string_lossy().contains(UNFINISHED) && is_old(file));
         unfinished.for_each(|file| _ = fs::remove_file(file.path()));
