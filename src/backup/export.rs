@@ -51,6 +51,8 @@ pub(crate) enum Task {
     },
     /// Which messages it has, and the time of its last number, without a read.
     Live(Place, Answer<(Live, Option<Time>)>),
+    /// Fails unless a majority still follows the leader of that term.
+    Confirm(Place, u64, Answer<()>),
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
     /// Likewise, they cover all numbers that it has passed over.

@@ -179,6 +179,10 @@ impl Chain {
         let begun = Instant::now();
         let Draft { capture, time, last_gap, kept } = self.draft(context, stream, may_merge).await?;
         let Capture { description, fingerprint, state, live, hold, .. } = capture;
+        // A leader that was replaced without knowing would give its old state a later time than that of its successor's points.
+        if let Some(term) = stream.term {
+            ask(&*context.shards, stream.shard, |answer| Task::Confirm(stream.place, term, answer)).await?;
+        }
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
         let time = time.max(self.newest.map_or(0, |name| name.time + 1));
         let mut point = Point {

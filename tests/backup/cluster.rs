@@ -6,10 +6,10 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use super::{Archive, back_up};
+use super::{Archive, back_up, try_back_up};
 use crate::cluster::network::{Flow, Network};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
-use crate::support::wait_until;
+use crate::support::{run_within, wait_until};
 
 /// Checks that the text of each message is its number, and returns how many there are.
 fn count_numbers(caller: &mut Caller, stream: &str) -> u64 {
@@ -122,6 +122,24 @@ fn a_restore_begins_again_when_another_server_has_ended_with_its_data() {
     });
     assert!(said.contains("it is sent again") && !said.contains("no answer"), "{said}");
     assert_eq!(caller.expect("STREAM.INFO.S", &Value::Null)["state"]["messages"], 10);
+}
+
+#[test]
+fn a_leader_that_no_majority_answers_writes_no_point() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(""));
+    cluster.caller(0).expect("STREAM.CREATE.S", &json!({"name": "S", "num_replicas": 3}));
+    cluster.make_leader("S", 0);
+    back_up(&cluster[0]);
+    cluster.caller(0).store("S", "1");
+    (1..3).for_each(|server| cluster.pause(server));
+    // It fails, or finds that the server leads nothing any more.
+    run_within(ELECTION, &["backup", "now", "--server", &format!("SYS:x@{}", cluster[0].addr())], &[]);
+    assert_eq!(archive.list()[0]["messages"], 0);
+    (1..3).for_each(|server| cluster.resume(server));
+    wait_until("a leader writes it", ELECTION, || {
+        try_back_up(&cluster[0], &[]).code == Some(0) && archive.list()[0]["messages"] == 1
+    });
 }
 
 /// Until `M` has come to the third message of its origin, and has so many.

@@ -14,7 +14,7 @@ use crate::backup::names::{Protocol, Source};
 use crate::base::clock::Clock;
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
-use crate::storage::log::StreamId;
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::shared::{Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store};
 use crate::storage::stream::{Lookup, Stamp};
@@ -52,7 +52,15 @@ pub(super) struct Services<'a> {
 #[derive(Debug)]
 enum Job {
     Capture(Box<Capturing>),
+    Confirm(Confirming),
     Read(Box<Reading>),
+}
+
+#[derive(Debug)]
+struct Confirming {
+    term: u64,
+    pending: Option<Pending>,
+    answer: Answer<()>,
 }
 
 #[derive(Debug)]
@@ -106,6 +114,10 @@ impl Exports {
                 let _ =
                     answer.send(stream.flatten().map(|it| (it.live(), it.last_time())).ok_or_else(|| GONE.to_owned()));
             }
+            Task::Confirm(place, _, answer) if place.instance != self.instance => _ = answer.send(Err(GONE.to_owned())),
+            Task::Confirm(place, term, answer) => {
+                self.jobs.push_back((place, Job::Confirm(Confirming { term, pending: None, answer })));
+            }
             Task::Ties(place, answer) => {
                 let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
                 let _ = answer.send(ties.ok_or_else(|| GONE.to_owned()));
@@ -137,10 +149,11 @@ impl Exports {
         let mut left = TURN_BYTES;
         for _ in 0..self.jobs.len() {
             let (place, job) = self.jobs.pop_front().expect("they were counted");
-            let store = &mut logs[place.log].store;
+            let log = &mut logs[place.log];
             let waiting = match job {
-                Job::Capture(job) => job.attempt(now, store, place.of).map(Job::Capture),
-                Job::Read(job) => job.attempt(store, place.of, &mut left).map(Job::Read),
+                Job::Capture(job) => job.attempt(now, &mut log.store, place.of).map(Job::Capture),
+                Job::Confirm(job) => job.attempt(now, log, place.of).map(Job::Confirm),
+                Job::Read(job) => job.attempt(&mut log.store, place.of, &mut left).map(Job::Read),
             };
             self.jobs.extend(waiting.map(|job| (place, job)));
             if left == 0 {
@@ -188,6 +201,20 @@ impl Capturing {
             }
         }
         Poll::Pending
+    }
+}
+
+impl Confirming {
+    /// Returns itself if it has to wait.
+    fn attempt(mut self, now: &Clock, SharedLog { store, groups, .. }: &mut SharedLog, of: StreamId) -> Option<Self> {
+        if !groups.leads(of) || groups.term(of) != Some(self.term) {
+            return self.answer.send(Err(GONE.to_owned())).ok().and(None);
+        }
+        let pending = *self.pending.get_or_insert_with(|| store.confirmation(now, of, Pending::NONE));
+        if store.is_committed(of, pending) {
+            return self.answer.send(Ok(())).ok().and(None);
+        }
+        (!self.answer.is_closed()).then_some(self)
     }
 }
 

@@ -308,7 +308,6 @@ impl Groups {
     }
 
     /// Whether a replica is between [`Event::Leads`] and [`Event::Follows`].
-    #[cfg(test)]
     pub(crate) fn leads(&self, of: StreamId) -> bool {
         self.group(of).is_some_and(Group::serves)
     }

@@ -97,7 +97,6 @@ impl Leading {
 
 impl Group {
     /// Whether the stream may be changed.
-    #[cfg(test)]
     pub(in crate::storage::replication) fn serves(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.serves)
     }
