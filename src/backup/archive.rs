@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
@@ -206,6 +207,12 @@ impl Archive {
             Err(Error::Missing(_)) => Ok(false),
             outcome => outcome.map(|_| true),
         }
+    }
+
+    /// One of these that it does not have.
+    pub(super) async fn find_missing(&self, paths: Vec<String>) -> Result<Option<String>> {
+        let found = try_join_all(paths.iter().map(|path| self.has(path))).await?;
+        Ok(paths.into_iter().zip(found).find_map(|(path, is_there)| (!is_there).then_some(path)))
     }
 
     /// The last parts of the paths of the objects in a folder, and of its folders.

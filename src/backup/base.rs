@@ -1,6 +1,5 @@
 //! The point that the next one builds on, and how it relates to the stream as that is now.
 
-use super::archive::Archive;
 use super::export::{AnchorQuery, Capture, read_message};
 use super::names::{Folder, PointKind, PointName};
 use super::point::Point;
@@ -52,10 +51,9 @@ impl Base {
         (self.name.kind == PointKind::Complete && self.kinship != Kinship::Excluded).then_some(self.point.fingerprint)
     }
 
-    /// Whether the archive still has it.
-    pub(super) async fn is_in(&self, archive: &Archive, folder: &Folder) -> Result<bool> {
-        Ok(archive.has(&folder.point(self.name)).await?
-            && missing_object(archive, folder, &self.point).await?.is_none())
+    /// Its own path, and its [`Point::samples`].
+    pub(super) fn samples(&self, folder: &Folder) -> Vec<String> {
+        [folder.point(self.name)].into_iter().chain(self.point.samples(folder)).collect()
     }
 
     /// What [`Base::leads_to`] needs of a capture.
@@ -101,12 +99,4 @@ impl Base {
         let archived = std::iter::from_fn(|| read_message(&mut reader).ok()).find(|message| message.seq == seq);
         Ok(archived.ok_or_else(lacking)?.time == time)
     }
-}
-
-/// Only looks for the oldest one. Emptying an archive may miss a point that is written meanwhile, but not that.
-pub(super) async fn missing_object(archive: &Archive, folder: &Folder, point: &Point) -> Result<Option<Error>> {
-    let objects = point.chunks.iter().map(|chunk| &chunk.object).chain(&point.parts);
-    let Some(oldest) = objects.min_by_key(|object| object.name().0) else { return Ok(None) };
-    let path = folder.data(oldest.name());
-    Ok((!archive.has(&path).await?).then_some(Error::Missing(path)))
 }

@@ -3,10 +3,12 @@
 //! A point names all that it needs, and shares most of that with its parent. Messages that are gone stay in their chunk until so few
 //! are left that it is written again.
 
+use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
 use prost::Message;
 
+use super::names::Folder;
 use crate::base::clock::Time;
 use crate::storage::shared::Tie;
 use crate::storage::stream::Live;
@@ -133,6 +135,16 @@ impl Point {
 
     pub(super) fn objects(&self) -> impl Iterator<Item = &Object> {
         self.parts.iter().chain(self.chunks.iter().map(|chunk| &chunk.object))
+    }
+
+    /// The paths of its oldest and its newest object. An archive that was emptied lacks the one, one that was set back the other.
+    pub(super) fn samples(&self, folder: &Folder) -> Vec<String> {
+        let objects = || self.chunks.iter().map(|chunk| &chunk.object).chain(&self.parts);
+        // Of those with one time, each is the first to have been uploaded.
+        let ends = [objects().min_by_key(|it| it.time), objects().min_by_key(|it| Reverse(it.time))];
+        let mut paths = Vec::from_iter(ends.into_iter().flatten().map(|object| folder.data(object.name())));
+        paths.dedup();
+        paths
     }
 }
 

@@ -22,7 +22,7 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// So many steps merge no chunks after one that might have, and has failed. An old message that the store cannot read now must not
 /// keep the new ones out. It is a count, since each of those points is longer than the last.
 const MERGE_PAUSE_STEPS: u32 = 64;
-/// So often three requests find out whether the archive still has the streams that do not change.
+/// So often a few requests find out whether the archive still has the streams that do not change.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Progress is reported no more often while steps are under way, since that looks at all streams.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -206,10 +206,9 @@ impl<'a> Scheduler<'a> {
                 return Ok(false);
             }
         }
-        match bases.max_by_key(|(_, base)| base.name.time) {
-            Some((folder, base)) => base.is_in(&self.context.archive, folder).await,
-            None => Ok(true),
-        }
+        let samples = bases.max_by_key(|(_, base)| base.name.time).map(|(folder, base)| base.samples(folder));
+        // The folder of one stream may refuse that, which must not stop the others.
+        Ok(!matches!(self.context.archive.find_missing(samples.unwrap_or_default()).await, Ok(Some(_))))
     }
 
     fn take_streams(&mut self, all: Vec<(Folder, usize, Listed)>, listed_at: Instant, wants_full: bool) {

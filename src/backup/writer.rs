@@ -7,7 +7,7 @@
 //! A chunk that is written again, for a merge or a full backup, stays until its successor is there. So a message that the store has
 //! lost holds the backup up only if the archive lacks it.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,7 +16,7 @@ use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
-use super::base::{Base, missing_object};
+use super::base::Base;
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
 use super::names::{Folder, PointKind, PointName};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
@@ -38,6 +38,8 @@ pub(super) struct Context {
     pub(super) retention_ns: i64,
     /// A step has missed a point or an object, so those of other streams may be gone too.
     pub(super) is_doubted: Cell<bool>,
+    /// The time and the path of the latest complete point of any stream.
+    latest: RefCell<Option<(Time, String)>>,
     buffers: Arc<Semaphore>,
 }
 
@@ -90,7 +92,25 @@ struct Draft {
 
 impl Context {
     pub(super) fn new(archive: Archive, shards: Arc<dyn Shards>, retention_ns: i64) -> Self {
-        Self { archive, shards, retention_ns, is_doubted: false.into(), buffers: Arc::new(Semaphore::new(BUFFERS)) }
+        Self {
+            archive,
+            shards,
+            retention_ns,
+            is_doubted: false.into(),
+            latest: None.into(),
+            buffers: Arc::new(Semaphore::new(BUFFERS)),
+        }
+    }
+
+    /// Takes a complete point that has just been written. The audit looks only for the latest one, so this must not hide that the
+    /// one before it is gone.
+    async fn note_point(&self, folder: &Folder, name: PointName) {
+        let former = self.latest.replace(Some((name.time, folder.point(name))));
+        if let Some((_, path)) = former.filter(|(time, _)| *time > now().saturating_sub(self.retention_ns))
+            && self.archive.has(&path).await == Ok(false)
+        {
+            self.is_doubted.set(true);
+        }
     }
 
     pub(super) async fn buffer(&self) -> OwnedSemaphorePermit {
@@ -113,16 +133,25 @@ impl Chain {
                 self.read_base(context, stream, name).await?;
             }
         }
-        if let Some(base) = &self.base
-            && let Some(error) = missing_object(&context.archive, &stream.folder, &base.point).await?
+        // An object that cannot be looked for must not keep a full backup from replacing it.
+        if let Some(base) = self.base.as_ref().filter(|_| !self.has_former_key && !self.wants_full)
+            && let Ok(Some(path)) = context.archive.find_missing(base.point.samples(&stream.folder)).await
         {
-            tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity));
-            self.base = None;
+            self.replace_objects(stream, &Error::Missing(path));
+        }
+        if let Some(name) = last.filter(|name| name.kind == PointKind::Complete) {
+            context.latest.replace_with(|latest| latest.take().max(Some((name.time, stream.folder.point(name)))));
         }
         self.newest = names.last().copied();
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
         (self.expires_at, self.is_loaded) = (expiry::next(&names, context.retention_ns), true);
         Ok(())
+    }
+
+    /// For a base that lacks one. Its others may have messages that the store has lost, so this is a full backup.
+    fn replace_objects(&mut self, stream: &Stream, why: &Error) {
+        tracing::warn!("Backup: {} is written anew: {why}", describe(&stream.identity));
+        self.request_full();
     }
 
     async fn read_base(&mut self, context: &Context, stream: &Stream, name: PointName) -> Result<()> {
@@ -160,7 +189,17 @@ impl Chain {
 
     /// Writes a point. An error ends a full backup, since the changes alone may still get through.
     pub(super) async fn step(&mut self, context: &Rc<Context>, stream: &Stream, may_merge: bool) -> Result<Written> {
-        self.write_point(context, stream, may_merge).await.inspect_err(|_| {
+        let mut written = self.write_point(context, stream, may_merge).await;
+        if let Err(error @ Error::Missing(_)) = written {
+            context.is_doubted.set(true);
+            let anew = async {
+                self.load(context, stream).await?;
+                self.replace_objects(stream, &error);
+                self.write_point(context, stream, may_merge).await
+            };
+            written = anew.await;
+        }
+        written.inspect_err(|_| {
             (self.is_loaded, self.wants_full) = (false, false);
             if let Some(base) = &mut self.base {
                 base.point.rewrite_from = None;
@@ -168,6 +207,7 @@ impl Chain {
         })
     }
 
+    /// Fails with [`Error::Missing`], and leaves no point, if the archive has lost what that builds on.
     async fn write_point(&mut self, context: &Rc<Context>, stream: &Stream, may_merge: bool) -> Result<Written> {
         let (archive, folder) = (&context.archive, &stream.folder);
         // Somebody may have emptied the archive.
@@ -226,9 +266,14 @@ impl Chain {
         let parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
         let name = PointName { time, parent, kind: if is_complete { PointKind::Complete } else { PointKind::Partial } };
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
-        if is_complete && let Some(error) = missing_object(archive, folder, &point).await? {
-            context.is_doubted.set(true);
-            return archive.delete(&[folder.point(name)]).await.and(Err(error));
+        if is_complete {
+            let samples = self.base.iter().map(|base| folder.point(base.name)).chain(point.samples(folder));
+            if let Some(path) = archive.find_missing(samples.collect()).await? {
+                archive.delete(&[folder.point(name)]).await?;
+                uploads.discard().await;
+                return Err(Error::Missing(path));
+            }
+            context.note_point(folder, name).await;
         }
         if let Some(partial) = partial {
             // If it stays, it expires like any other.

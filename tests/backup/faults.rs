@@ -71,6 +71,33 @@ fn an_archive_that_is_set_back_gets_the_changes_of_an_idle_stream_again() {
 }
 
 #[test]
+fn the_point_of_another_stream_does_not_hide_that_the_last_one_is_gone() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "interval: 100ms");
+    origin.create("S", &json!({}));
+    back_up(&origin.server);
+    let older = archive.objects("points");
+    origin.fill("S", 5, 10);
+    back_up(&origin.server);
+    archive.objects("points").iter().filter(|it| !older.contains(it)).for_each(|it| fs::remove_file(it).unwrap());
+    origin.create("OTHER", &json!({}));
+    wait_until("they are written again", TIMEOUT, || archive.list().iter().any(|stream| stream["messages"] == 5));
+}
+
+#[test]
+fn a_missing_object_that_becomes_the_oldest_has_its_stream_written_anew() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    for _ in 0..2 {
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+    }
+    fs::remove_file(&archive.objects("data")[1]).unwrap();
+    origin.api.expect("STREAM.PURGE.S", &json!({"seq": 2}));
+    back_up(&origin.server);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
 fn a_stream_that_is_deleted_while_the_archive_is_away_is_marked_when_that_is_back() {
     let (archive, mut origin) = Origin::backed_up(1, 10);
     let (place, away) = (archive.dir.path(), origin.config.dir.path().join("away"));
