@@ -361,16 +361,14 @@ fn a_leader_that_has_set_its_copy_aside_mixes_no_histories_in_the_backup() {
     (1..=50).for_each(|seq| assert_eq!(caller.store("S", &payload(seq)), seq));
     await_archived(&cluster[0]);
     cluster.resume(2);
-    let has_yielded = |server: usize| cluster[server].stderr().contains("stream 'A > S' has gone on");
-    wait_until("one history is set aside", ELECTION, || has_yielded(2) || has_yielded(0) && has_yielded(1));
+    wait_until("its copy is set aside", ELECTION, || cluster[2].stderr().contains("stream 'A > S' has gone on"));
     cluster.make_leader("S", 2);
     back_up(&cluster[2]);
     let mut target = Origin::start_with("jetstream { store_dir: store }");
     backup.run(&format!("restore --account A --replicas 1 --server {}", target.server.url()), 0);
     let mut caller = cluster.caller(2);
-    let last = caller.expect("STREAM.INFO.S", &Value::Null)["state"]["last_seq"].take();
-    assert_eq!(target.api.stream_state("S")["last_seq"], last);
-    for request in [json!({"seq": 1}), json!({"seq": last})] {
+    assert_eq!(target.api.stream_state("S")["last_seq"], 50);
+    for request in [json!({"seq": 1}), json!({"seq": 50})] {
         assert!(target.get(&request)["message"] == caller.expect("STREAM.MSG.GET.S", &request)["message"], "{request}");
     }
 }

@@ -60,6 +60,28 @@ fn the_history_of_a_restored_majority_goes_on_and_the_other_can_be_read() {
 }
 
 #[test]
+fn a_leader_that_was_paused_gives_way_to_a_restored_majority_although_its_term_is_later() {
+    skip_on_peer(ON_PEER);
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    fill(&mut cluster.caller(0), "S", 1..=3);
+    cluster.await_current("S");
+    let snapshots = [0, 1].map(|server| cluster.snapshot(server));
+    (0..2).for_each(|server| cluster.restart(server));
+    [0, 1, 2, 0, 1, 2].into_iter().for_each(|server| cluster.make_leader("S", server));
+    assert_eq!(cluster.caller(2).store("S", "given up"), 4);
+    cluster.pause(2);
+    (0..2).for_each(|server| cluster.restore(server, &snapshots[server]));
+    (0..2).for_each(|server| cluster.restart(server));
+    fill(&mut cluster.caller(0), "S", 4..=6);
+
+    cluster.resume(2);
+    await_set_aside(&cluster[2], "stream 'A > S'");
+    cluster.await_healthy();
+    assert_each_replica_has(&cluster, "S", &texts(1..=6));
+}
+
+#[test]
 fn a_stream_that_shrinks_without_a_server_leaves_it_its_other_history() {
     skip_on_peer(ON_PEER);
     let mut cluster = Cluster::start(&[1, 1, 1]);

@@ -34,6 +34,8 @@ pub(super) struct Following {
     pub(super) leader_commit: Option<u64>,
     /// The leader of this term has resigned. Its appends may come later than that news.
     resigned_term: u64,
+    /// What was committed here when a leader of another history was last [challenged](super::history).
+    pub(super) challenged_with: Option<EntryId>,
     campaign_at: Tick,
     /// The kind of that campaign.
     campaign: Campaign,
@@ -64,7 +66,8 @@ impl Following {
 
     pub(super) fn leader_changed(&mut self, cx: &mut Context<'_>, has_leader: bool) {
         let quorum_lost_at = (!has_leader).then_some(cx.now + QUORUM_LOST_NS);
-        *self = Self { resigned_term: self.resigned_term, quorum_lost_at, ..Self::new(cx.now) };
+        let Self { resigned_term, challenged_with, .. } = *self;
+        *self = Self { resigned_term, challenged_with, quorum_lost_at, ..Self::new(cx.now) };
         self.await_votes(cx, 0);
     }
 

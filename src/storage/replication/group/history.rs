@@ -8,6 +8,8 @@
 //!   majority has goes on, however late the terms of another are.
 //! - If its leader lacks that entry, it is *superseded*: it takes no further part, and its user sets it aside and creates
 //!   an empty one. Nothing is merged. One in memory empties itself.
+//! - A voter first *challenges* such a leader to another election. The leader may have been paused while the volumes of
+//!   those who elected it were set back, and then has a late term but no majority.
 //! - Perhaps no history has a majority, as with two voters. So a replica in doubt whose history cannot get one is superseded
 //!   by a voter with a better [`Claim`] to another. The best claim stays.
 //!
@@ -142,6 +144,19 @@ impl Group {
             last_time: last_time.unwrap_or(0),
             commit: self.last_committed(cx).index,
         }
+    }
+
+    /// A leader has another history. A later term deposes it, so the next leader is elected by today's voters.
+    pub(super) fn challenge_or_give_way(&mut self, cx: &mut Context<'_>, leader: ServerId) {
+        let own = Some(self.last_committed(cx));
+        let has_say = self.records_lineage(cx) && self.node.members().is_voter(self.state.me);
+        if !has_say || std::mem::replace(&mut self.following.challenged_with, own) == own {
+            return self.give_way(cx);
+        }
+        self.node.spend_vote(self.node.term() + 1);
+        // The answer to its next heartbeat tells it the term.
+        self.send(cx, leader, Body::Hello);
+        self.lose_leader(cx, 0);
     }
 
     /// Its history is not that of its group.

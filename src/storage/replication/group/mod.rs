@@ -685,7 +685,7 @@ impl Group {
                     return self.refuse_unknown(cx, entry.id);
                 }
                 if self.is_contradicted(cx, entries.iter().map(|entry| entry.id).chain([*previous])) {
-                    return self.give_way(cx);
+                    return self.challenge_or_give_way(cx, from);
                 }
                 let end = entries.last().map_or(*previous, |entry| entry.id);
                 if end.index < self.node.commit()

@@ -73,7 +73,7 @@ impl Group {
     ) {
         // A transfer would keep the messages that are here.
         if self.has_diverged_from(cx, &lineage, at) || self.is_contradicted(cx, lineage.ids()) {
-            return self.give_way(cx);
+            return self.challenge_or_give_way(cx, leader);
         }
         if self.may_have_other_history(cx, at, &members) {
             reach(Branch::ReturnToNewHistory);
