@@ -268,9 +268,11 @@ impl Chain {
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
         if is_complete {
             let samples = self.base.iter().map(|base| folder.point(base.name)).chain(point.samples(folder));
-            if let Some(path) = archive.find_missing(samples.collect()).await? {
+            let missing = archive.find_missing(samples.collect()).await?;
+            // If this server was held up for the retention, the next leader has let them expire.
+            if let Some(path) = missing.filter(|_| time > now().saturating_sub(context.retention_ns)) {
+                // The objects stay, since the next leader may have built on the point.
                 archive.delete(&[folder.point(name)]).await?;
-                uploads.discard().await;
                 return Err(Error::Missing(path));
             }
             context.note_point(folder, name).await;
