@@ -1,5 +1,7 @@
 //! The point that the next one builds on, and how it relates to the stream as that is now.
 
+use std::collections::HashSet;
+
 use super::export::{AnchorQuery, Capture, read_message};
 use super::names::{Folder, PointKind, PointName};
 use super::point::Point;
@@ -15,6 +17,8 @@ pub(super) struct Base {
     pub(super) point: Point,
     pub(super) live: Live,
     kinship: Kinship,
+    /// Otherwise `point` has only those of its objects that the archive still has.
+    pub(super) is_whole: bool,
 }
 
 /// What is known of whether a stream has come from a point. Volumes that were restored give one number to several messages, in any order
@@ -31,7 +35,7 @@ enum Kinship {
 
 impl Base {
     pub(super) fn written(name: PointName, point: Point, live: Live) -> Self {
-        Self { name, point, live, kinship: Kinship::Known }
+        Self { name, point, live, kinship: Kinship::Known, is_whole: true }
     }
 
     /// With what [`Task::Live`](super::export::Task::Live) says of the stream.
@@ -43,12 +47,22 @@ impl Base {
         } else {
             Kinship::Possible
         };
-        Self { name, point, live, kinship }
+        Self { name, point, live, kinship, is_whole: true }
     }
 
     /// A stream that is listed with it needs no point.
     pub(super) fn fingerprint(&self) -> Option<u64> {
-        (self.name.kind == PointKind::Complete && self.kinship != Kinship::Excluded).then_some(self.point.fingerprint)
+        let is_complete = self.name.kind == PointKind::Complete && self.is_whole;
+        (is_complete && self.kinship != Kinship::Excluded).then_some(self.point.fingerprint)
+    }
+
+    /// Forgets the objects with other names, so that the next point has their contents again. Returns how many those are.
+    pub(super) fn keep_only(&mut self, names: &HashSet<(Time, u64)>) -> usize {
+        let count = self.point.objects().filter(|object| !names.contains(&object.name())).count();
+        self.point.chunks.retain(|chunk| names.contains(&chunk.object.name()));
+        self.point.parts.retain(|part| names.contains(&part.name()));
+        self.is_whole &= count == 0;
+        count
     }
 
     /// Its own path, and its [`Point::samples`].

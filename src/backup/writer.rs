@@ -126,6 +126,8 @@ impl Chain {
         if let Some(base) = self.base.take_if(|base| Some(base.name) != last) {
             context.is_doubted.set(context.is_doubted.get() || !names.contains(&base.name));
         }
+        // Its missing objects may have been put back.
+        self.base.take_if(|base| !base.is_whole);
         // A base that stays keeps what is known of it. Finding that out again may need the tier.
         if self.base.is_none() {
             (self.has_former_key, self.before_loss) = (false, None);
@@ -135,9 +137,9 @@ impl Chain {
         }
         // An object that cannot be looked for must not keep a full backup from replacing it.
         if let Some(base) = self.base.as_ref().filter(|_| !self.has_former_key && !self.wants_full)
-            && let Ok(Some(path)) = context.archive.find_missing(base.point.samples(&stream.folder)).await
+            && let Ok(Some(_)) = context.archive.find_missing(base.point.samples(&stream.folder)).await
         {
-            self.replace_objects(stream, &Error::Missing(path));
+            self.forget_missing_objects(context, stream).await?;
         }
         if let Some(name) = last.filter(|name| name.kind == PointKind::Complete) {
             context.latest.replace_with(|latest| latest.take().max(Some((name.time, stream.folder.point(name)))));
@@ -148,10 +150,15 @@ impl Chain {
         Ok(())
     }
 
-    /// For a base that lacks one. Its others may have messages that the store has lost, so this is a full backup.
-    fn replace_objects(&mut self, stream: &Stream, why: &Error) {
-        tracing::warn!("Backup: {} is written anew: {why}", describe(&stream.identity));
-        self.request_full();
+    /// The other objects of the base stay. They may have messages that the store has lost.
+    async fn forget_missing_objects(&mut self, context: &Context, stream: &Stream) -> Result<()> {
+        let Some(base) = &mut self.base else { return Ok(()) };
+        let count = base.keep_only(&context.archive.data_names(&stream.folder).await?.into_iter().collect());
+        if count > 0 {
+            let name = describe(&stream.identity);
+            tracing::warn!("Backup: the archive lacks {count} of the objects of {name}; what they had is written anew");
+        }
+        Ok(())
     }
 
     async fn read_base(&mut self, context: &Context, stream: &Stream, name: PointName) -> Result<()> {
@@ -190,11 +197,11 @@ impl Chain {
     /// Writes a point. An error ends a full backup, since the changes alone may still get through.
     pub(super) async fn step(&mut self, context: &Rc<Context>, stream: &Stream, may_merge: bool) -> Result<Written> {
         let mut written = self.write_point(context, stream, may_merge).await;
-        if let Err(error @ Error::Missing(_)) = written {
+        if let Err(Error::Missing(_)) = written {
             context.is_doubted.set(true);
             let anew = async {
                 self.load(context, stream).await?;
-                self.replace_objects(stream, &error);
+                self.forget_missing_objects(context, stream).await?;
                 self.write_point(context, stream, may_merge).await
             };
             written = anew.await;

@@ -358,6 +358,25 @@ fn a_restore_names_the_point_with_the_messages_that_a_start_has_found_damaged() 
 }
 
 #[test]
+fn a_message_that_store_and_archive_have_lost_is_named_and_the_others_are_uploaded_once() {
+    let (archive, mut origin, _) = damaged_after(libc::SIGTERM);
+    archive.objects("data").into_iter().for_each(|path| fs::remove_file(path).unwrap());
+    let uploaded_by_failure = || {
+        let failed = try_back_up(&origin.server, &[]);
+        assert!(failed.code == Some(1) && failed.stderr.contains("message 2 is damaged"), "{}", failed.stderr);
+        Metrics::of(&origin.server, "").sum("leat_backup_uploaded_bytes_total", "")
+    };
+    uploaded_by_failure();
+    wait_until("the other stream is written", TIMEOUT, || {
+        archive.attempt("backup verify --stream LATER", TIMEOUT).code == Some(0)
+    });
+    assert_eq!(uploaded_by_failure(), uploaded_by_failure());
+    origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": 2, "no_erase": true}));
+    back_up(&origin.server);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
 fn a_full_backup_of_several_steps_keeps_only_the_object_with_a_damaged_message() {
     let (archive, mut origin) = Origin::backed_up(1, 10);
     let text = "x".repeat(1_000_000);
