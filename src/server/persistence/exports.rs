@@ -65,6 +65,7 @@ struct Confirming {
 
 #[derive(Debug)]
 struct Capturing {
+    term: Option<u64>,
     description: Description,
     fingerprint: u64,
     after: u64,
@@ -106,7 +107,8 @@ impl Exports {
                 else {
                     return drop(answer.send(Err(GONE.to_owned())));
                 };
-                let job = Capturing { description, fingerprint, after, anchor, query: StateQuery::default(), answer };
+                let job =
+                    Capturing { term, description, fingerprint, after, anchor, query: StateQuery::default(), answer };
                 self.jobs.push_back((place, Job::Capture(Box::new(job))));
             }
             Task::Live(place, answer) => {
@@ -151,7 +153,7 @@ impl Exports {
             let (place, job) = self.jobs.pop_front().expect("they were counted");
             let log = &mut logs[place.log];
             let waiting = match job {
-                Job::Capture(job) => job.attempt(now, &mut log.store, place.of).map(Job::Capture),
+                Job::Capture(job) => job.attempt(now, log, place.of).map(Job::Capture),
                 Job::Confirm(job) => job.attempt(now, log, place.of).map(Job::Confirm),
                 Job::Read(job) => job.attempt(&mut log.store, place.of, &mut left).map(Job::Read),
             };
@@ -166,7 +168,12 @@ impl Exports {
 
 impl Capturing {
     /// Returns itself if it has to wait.
-    fn attempt(mut self: Box<Self>, now: &Clock, store: &mut Store, of: StreamId) -> Option<Box<Self>> {
+    fn attempt(mut self: Box<Self>, now: &Clock, log: &mut SharedLog, of: StreamId) -> Option<Box<Self>> {
+        // What a former leader waits for is never committed.
+        if self.term.is_some_and(|term| !leads(log, of, term)) {
+            return self.answer.send(Err(GONE.to_owned())).ok().and(None);
+        }
+        let store = &mut log.store;
         let state = match store.reported_state(now, of, false, &mut self.query) {
             Ok(Some(state)) => state,
             Ok(None) => return (!self.answer.is_closed()).then_some(self),
@@ -206,12 +213,12 @@ impl Capturing {
 
 impl Confirming {
     /// Returns itself if it has to wait.
-    fn attempt(mut self, now: &Clock, SharedLog { store, groups, .. }: &mut SharedLog, of: StreamId) -> Option<Self> {
-        if !groups.leads(of) || groups.term(of) != Some(self.term) {
+    fn attempt(mut self, now: &Clock, log: &mut SharedLog, of: StreamId) -> Option<Self> {
+        if !leads(log, of, self.term) {
             return self.answer.send(Err(GONE.to_owned())).ok().and(None);
         }
-        let pending = *self.pending.get_or_insert_with(|| store.confirmation(now, of, Pending::NONE));
-        if store.is_committed(of, pending) {
+        let pending = *self.pending.get_or_insert_with(|| log.store.confirmation(now, of, Pending::NONE));
+        if log.store.is_committed(of, pending) {
             return self.answer.send(Ok(())).ok().and(None);
         }
         (!self.answer.is_closed()).then_some(self)
@@ -325,6 +332,10 @@ impl Services<'_> {
         let channel = self.streaming.and_then(|it| it.describe(log, &self.logs[log].store, of));
         channel.or_else(|| self.jetstream?.describe(self.now, log, &mut self.logs[log], of))
     }
+}
+
+fn leads(log: &SharedLog, of: StreamId, term: u64) -> bool {
+    log.groups.leads(of) && log.groups.term(of) == Some(term)
 }
 
 fn explain(seq: u64, error: ReadError) -> String {
