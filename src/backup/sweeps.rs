@@ -40,7 +40,11 @@ impl Sweeps {
         for (source, existing) in sources {
             let mut inventory = former.remove(&source).unwrap_or_default();
             match existing {
-                Existing::Unknown => continue,
+                Existing::Unknown => {
+                    // The sweeper stays, or one that is often held up would never have two runs in a row.
+                    self.inventories.insert(source, Inventory { existing: Rc::default(), failure: None, ..inventory });
+                    continue;
+                }
                 Existing::Unchanged => self.version = version,
                 Existing::Here => {
                     let folders =

@@ -389,9 +389,15 @@ impl Cluster {
     }
 
     /// Its id; and its streams, if this server leads it.
-    pub(super) fn inventory(&self) -> Option<(u32, Option<Inventory<'_>>)> {
-        let knows_all = self.leader.is_some() && !self.succession.is_open(&self.directory, &self.peers);
+    pub(super) fn inventory(&self, now: &Clock, log: &SharedLog) -> Option<(u32, Option<Inventory<'_>>)> {
+        let knows_all = self.leader.is_some()
+            && !self.succession.is_open(&self.directory, &self.peers)
+            && self.is_in_touch(now, log);
         Some((self.peers.cluster?, knows_all.then(|| self.directory.inventory())))
+    }
+
+    fn is_in_touch(&self, now: &Clock, log: &SharedLog) -> bool {
+        self.is_current(now, log) && !log.groups.is_held_up(now)
     }
 
     /// At the start, and after each reload.

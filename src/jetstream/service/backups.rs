@@ -18,8 +18,8 @@ impl JetStream {
     }
 
     /// On the catalog's shard: the id of the cluster, and on its meta leader the streams.
-    pub(crate) fn cluster_for_backup(&self) -> Option<(u32, Option<Inventory<'_>>)> {
-        self.cluster.as_ref()?.inventory()
+    pub(crate) fn cluster_for_backup(&self, now: &Clock, log: &SharedLog) -> Option<(u32, Option<Inventory<'_>>)> {
+        self.cluster.as_ref()?.inventory(now, log)
     }
 
     /// With a revision if the stream is served here: that changes with what the store does not show as messages or consumers.

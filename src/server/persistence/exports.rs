@@ -261,7 +261,7 @@ impl Services<'_> {
             if jetstream.is_standalone() {
                 return Some(of_store(Protocol::JetStream));
             }
-            let (cluster, directory) = jetstream.cluster_for_backup()?;
+            let (cluster, directory) = jetstream.cluster_for_backup(self.now, &self.logs[0])?;
             let existing = match directory {
                 None => Existing::Unknown,
                 Some((version, _)) if Some(version) == known => Existing::Unchanged,
@@ -274,7 +274,7 @@ impl Services<'_> {
                 return Some(of_store(Protocol::Streaming));
             }
             // Each node has all channels.
-            let (cluster, is_leader) = streaming.cluster_for_backup()?;
+            let (cluster, is_leader) = streaming.cluster_for_backup(self.now, &self.logs[0])?;
             let existing = if is_leader { Existing::Here } else { Existing::Unknown };
             Some((Source::new(Protocol::Streaming, &cluster.to_be_bytes()), existing))
         });
