@@ -53,6 +53,8 @@ pub(crate) enum Task {
     Live(Place, Answer<(Live, Option<Time>)>),
     /// Fails unless a majority still follows the leader of that term.
     Confirm(Place, u64, Answer<()>),
+    /// For the first shard: whether a stream of JetStream is known to belong on this server. Fails if it is known not to.
+    IsAssigned(Identity, Answer<bool>),
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
     /// Likewise, they cover all numbers that it has passed over.

@@ -30,6 +30,7 @@
 pub(crate) mod archive;
 mod base;
 pub(crate) mod catalog;
+mod confirmation;
 pub(crate) mod contents;
 mod directory;
 mod expiry;

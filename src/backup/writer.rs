@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
 use super::base::Base;
+use super::confirmation::confirm;
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
 use super::names::{Folder, PointKind, PointName};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
@@ -88,6 +89,8 @@ struct Draft {
     last_gap: Option<Time>,
     /// The chunks of the base that are not to be written again.
     kept: Vec<Chunk>,
+    /// The stream lacks changes that the last point has.
+    has_lost: bool,
 }
 
 impl Context {
@@ -224,11 +227,16 @@ impl Chain {
             self.load(context, stream).await?;
         }
         let begun = Instant::now();
-        let Draft { capture, time, last_gap, kept } = self.draft(context, stream, may_merge).await?;
+        let Draft { capture, time, last_gap, kept, has_lost } = self.draft(context, stream, may_merge).await?;
         let Capture { description, fingerprint, state, live, hold, .. } = capture;
-        // A leader that was replaced without knowing would give its old state a later time than that of its successor's points.
-        if let Some(term) = stream.term {
-            ask(&*context.shards, stream.shard, |answer| Task::Confirm(stream.place, term, answer)).await?;
+        confirm(context, stream, self.base.as_ref().map(|base| base.name)).await?;
+        if let Some(time) = self.complete_at.filter(|_| has_lost) {
+            tracing::warn!(
+                "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
+                describe(&stream.identity),
+                WireTime(Some(time)).text()
+            );
+            self.before_loss = Some(time);
         }
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
         let time = time.max(self.newest.map_or(0, |name| name.time + 1));
@@ -350,6 +358,7 @@ impl Chain {
             let capture = ask(shards, shard, |answer| Task::Capture { place, term, after, anchor, answer }).await?;
             Ok((capture, now(), ask(shards, shard, |answer| Task::Gaps(place, answer)).await?))
         };
+        let mut has_lost = false;
         if let Some(base) = &mut self.base {
             let Base { name, point, live, .. } = &*base;
             let kept = match rewrite_from {
@@ -360,16 +369,11 @@ impl Chain {
             let after = missing(&kept, live).next().map_or(live.last(), |seqs| seqs.start() - 1);
             let (capture, time, gaps) = capture(after, base.anchor_query()).await?;
             let follows = base.leads_to(context, &stream.folder, &capture).await;
-            if let Some(time) = self.complete_at.filter(|_| follows == Ok(false) || base.has_lost(&capture, &gaps)) {
-                tracing::warn!(
-                    "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
-                    describe(&stream.identity),
-                    WireTime(Some(time)).text()
-                );
-                self.before_loss = Some(time);
-            }
+            has_lost = follows == Ok(false) || base.has_lost(&capture, &gaps);
             match follows {
-                Ok(true) if !self.has_former_key => return Ok(Draft { capture, time, last_gap: gaps.last_id(), kept }),
+                Ok(true) if !self.has_former_key => {
+                    return Ok(Draft { capture, time, last_gap: gaps.last_id(), kept, has_lost });
+                }
                 Ok(_) => {}
                 Err(error @ Error::Failed(_)) if !self.wants_full && !self.has_former_key => return Err(error),
                 Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity)),
@@ -377,7 +381,7 @@ impl Chain {
         }
         (self.base, self.has_former_key) = (None, false);
         let (capture, time, gaps) = capture(0, AnchorQuery::default()).await?;
-        Ok(Draft { capture, time, last_gap: gaps.last_id(), kept: Vec::new() })
+        Ok(Draft { capture, time, last_gap: gaps.last_id(), kept: Vec::new(), has_lost })
     }
 }
 

@@ -142,6 +142,35 @@ fn a_leader_that_no_majority_answers_writes_no_point() {
     });
 }
 
+#[test]
+fn a_server_that_is_cut_off_goes_on_with_its_streams_but_brings_no_deleted_one_back() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |number, settings| {
+        settings.top += &format!("\nserver_tags: [t{number}]{}", archive.block("interval: 100ms"));
+    });
+    let create = |cluster: &Cluster, name: &str, server: usize| {
+        let config = json!({"name": name, "placement": {"tags": [format!("t{server}")]}});
+        cluster.caller(server).expect(&format!("STREAM.CREATE.{name}"), &config);
+        cluster.caller(server).store(name, "1");
+    };
+    let counts = || Vec::from_iter(archive.list().iter().map(|it| json!([it["stream"], it["messages"]])));
+    ["KEPT", "S"].into_iter().for_each(|name| create(&cluster, name, 0));
+    back_up(&cluster[0]);
+    cluster.kill(0);
+    cluster.await_meta_leader();
+    cluster.caller(1).expect("STREAM.DELETE.S", &Value::Null);
+    create(&cluster, "S", 1);
+    (2..=3).for_each(|seq| _ = cluster.caller(1).store("S", &seq.to_string()));
+    back_up(&cluster[1]);
+
+    (1..3).for_each(|server| cluster.kill(server));
+    cluster.restart(0);
+    ["KEPT", "S"].into_iter().for_each(|name| assert_eq!(cluster.caller(0).store(name, "2"), 2));
+    wait_until("it gives up", ELECTION, || cluster[0].stderr().contains("'A > S': no meta leader confirms"));
+    wait_until("the other one is written", ELECTION, || counts().contains(&json!(["KEPT", 2])));
+    assert!(counts().contains(&json!(["S", 3])) && !counts().contains(&json!(["S", 2])), "{:?}", counts());
+}
+
 /// Until `M` has come to the third message of its origin, and has so many.
 fn await_mirror(caller: &mut Caller, count: u64) {
     wait_until("they are copied", ELECTION, || {

@@ -139,7 +139,7 @@ use crate::shard;
 use crate::shard::service::{Admission, Interest, Outbox, RequestPath, Roster, ShardControl, Source};
 use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
-use crate::storage::shared::{MetaReplica, Places, SharedLog};
+use crate::storage::shared::{Identity, MetaReplica, Places, SharedLog};
 use crate::wire::mqtt;
 
 /// Of the cluster's subscriptions.
@@ -394,6 +394,12 @@ impl Cluster {
             && !self.succession.is_open(&self.directory, &self.peers)
             && self.is_in_touch(now, log);
         Some((self.peers.cluster?, knows_all.then(|| self.directory.inventory())))
+    }
+
+    /// See [`JetStream::is_assigned`](super::JetStream::is_assigned).
+    pub(super) fn is_assigned(&self, now: &Clock, log: &SharedLog, stream: &Identity) -> Option<bool> {
+        let assignment = self.directory.find(&stream.account, &stream.name).filter(|it| it.number == stream.id);
+        self.is_in_touch(now, log).then(|| assignment.is_some_and(|it| it.servers.contains(&self.peers.me)))
     }
 
     fn is_in_touch(&self, now: &Clock, log: &SharedLog) -> bool {

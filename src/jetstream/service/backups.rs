@@ -22,6 +22,11 @@ impl JetStream {
         self.cluster.as_ref()?.inventory(now, log)
     }
 
+    /// On the catalog's shard: whether a stream belongs on this server. `None` while that is out of touch with its cluster.
+    pub(crate) fn is_assigned(&self, now: &Clock, log: &SharedLog, stream: &Identity) -> Option<bool> {
+        if self.is_standalone() { Some(true) } else { self.cluster.as_ref()?.is_assigned(now, log, stream) }
+    }
+
     /// With a revision if the stream is served here: that changes with what the store does not show as messages or consumers.
     pub(crate) fn identify(&self, log: usize, of: StreamId) -> Option<(Identity, Option<u64>)> {
         self.homes[log].identify(of)

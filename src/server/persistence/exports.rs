@@ -120,6 +120,7 @@ impl Exports {
             Task::Confirm(place, term, answer) => {
                 self.jobs.push_back((place, Job::Confirm(Confirming { term, pending: None, answer })));
             }
+            Task::IsAssigned(identity, answer) => _ = answer.send(services.is_assigned(&identity)),
             Task::Ties(place, answer) => {
                 let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
                 let _ = answer.send(ties.ok_or_else(|| GONE.to_owned()));
@@ -279,6 +280,13 @@ impl Services<'_> {
             Some((Source::new(Protocol::Streaming, &cluster.to_be_bytes()), existing))
         });
         of_jetstream.into_iter().chain(of_streaming).collect()
+    }
+
+    fn is_assigned(&self, stream: &Identity) -> Result<bool, String> {
+        match self.jetstream.map_or(Some(false), |jetstream| jetstream.is_assigned(self.now, &self.logs[0], stream)) {
+            Some(false) => Err(GONE.to_owned()),
+            known => Ok(known.is_some()),
+        }
     }
 
     /// The next streams behind a place, and where to go on.

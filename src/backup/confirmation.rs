@@ -1,0 +1,39 @@
+//! Whether this server may give a stream its next point.
+//!
+//! A server that was paused, cut off or started on an old volume may serve a stream that has another leader by now, has moved or was
+//! deleted. Its point would have the latest time, so a restore would take the old state.
+
+use std::time::{Duration, Instant};
+
+use super::export::{Task, ask};
+use super::names::{PointName, Protocol};
+use super::writer::{Context, Stream};
+use super::{Error, Result};
+
+/// Enough for the election of a meta leader, and for a server that was held up to hear of it.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Comes after the time of the point has been taken. That builds on `base`.
+pub(super) async fn confirm(context: &Context, stream: &Stream, base: Option<PointName>) -> Result<()> {
+    let Stream { folder, identity, shard, place, term } = stream;
+    if let Some(term) = *term {
+        ask(&*context.shards, *shard, |answer| Task::Confirm(*place, term, answer)).await?;
+    }
+    let is_assigned = || ask(&*context.shards, 0, |answer| Task::IsAssigned(identity.clone(), answer));
+    if folder.source.protocol == Protocol::Streaming || is_assigned().await? {
+        return Ok(());
+    }
+    // Streams go on without a meta leader, and so does their backup unless somebody else has written a point or a mark.
+    if base.is_some() && context.archive.points(folder).await?.pop() == base {
+        return Ok(());
+    }
+    let deadline = Instant::now() + TIMEOUT;
+    while Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if is_assigned().await? {
+            return Ok(());
+        }
+    }
+    Err(Error::Failed("no meta leader confirms that it is still on this server".to_owned()))
+}
