@@ -108,6 +108,8 @@ pub(crate) struct Listed {
     pub(crate) identity: Identity,
     /// Changes with the messages, the configuration and the consumers. `None` unless the stream is served here.
     pub(crate) fingerprint: Option<u64>,
+    /// Then no server writes its points.
+    pub(crate) has_lost_quorum: bool,
 }
 
 /// A stream at one moment. Its description and its fingerprint are from just before, so that no consumer is ahead of the messages.

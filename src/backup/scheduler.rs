@@ -40,6 +40,8 @@ pub(super) struct Scheduler<'a> {
     /// When the listing of the last round began.
     listed_at: Instant,
     listing_failure: Option<String>,
+    /// Names a stream with a replica here that has had no leader for a while.
+    quorum_failure: Option<String>,
     reported_at: Instant,
     next_audit: Instant,
 }
@@ -116,6 +118,7 @@ impl<'a> Scheduler<'a> {
             sweeps,
             listed_at,
             listing_failure: None,
+            quorum_failure: None,
             reported_at,
             next_audit: reported_at + AUDIT_INTERVAL,
         }
@@ -132,7 +135,7 @@ impl<'a> Scheduler<'a> {
                     next_listing = round_at;
                     let listed = self.list(is_due || self.listing_failure.is_some() || self.context.is_doubted.get()).await;
                     self.listing_failure = listed.err().map(|error| self.shared.note_failure(error.to_string()));
-                    self.listing_failure.is_some()
+                    self.listing_failure.is_some() || self.quorum_failure.is_some()
                 }
                 () = self.shared.requested.notified() => {
                     [round_at, next_listing, self.next_audit] = [Instant::now(); 3];
@@ -179,6 +182,8 @@ impl<'a> Scheduler<'a> {
                 next = more.map(Some);
             }
         }
+        let leaderless = all.iter().find(|(.., listed)| listed.has_lost_quorum).map(|(.., it)| describe(&it.identity));
+        self.quorum_failure = leaderless.map(|name| self.shared.note_failure(format!("{name} has no leader")));
         self.sweeps.begin(&self.context, sources, &Vec::from_iter(all.iter().map(|(folder, ..)| folder)));
         self.take_streams(all, if is_round { begun } else { self.listed_at }, full_requests > 0);
         self.shared.take_full_requests(full_requests);
@@ -295,8 +300,12 @@ impl<'a> Scheduler<'a> {
         let behind = || self.streams.values().filter(|tracked| tracked.is_behind(self.listed_at));
         let covered = behind().map(|tracked| tracked.covered).min().unwrap_or(self.listed_at);
         let of_streams = self.streams.values().map(|tracked| &tracked.failure);
-        let failure =
-            [&self.listing_failure].into_iter().chain(of_streams).flatten().chain(self.sweeps.failures()).next();
+        let failure = [&self.listing_failure, &self.quorum_failure]
+            .into_iter()
+            .chain(of_streams)
+            .flatten()
+            .chain(self.sweeps.failures())
+            .next();
         self.shared
             .report(Progress { covered, pending_streams: behind().count(), archived_bytes: 0 }, failure.cloned());
         self.reported_at = Instant::now();

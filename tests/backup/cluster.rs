@@ -135,6 +135,9 @@ fn a_leader_that_no_majority_answers_writes_no_point() {
     (1..3).for_each(|server| cluster.pause(server));
     // It fails, or finds that the server leads nothing any more.
     run_within(ELECTION, &["backup", "now", "--server", &format!("SYS:x@{}", cluster[0].addr())], &[]);
+    cluster[0].await_stderr("'A > S' has NO quorum");
+    let failed = run_within(ELECTION, &["backup", "now", "--server", &format!("SYS:x@{}", cluster[0].addr())], &[]);
+    assert!(failed.code == Some(1) && failed.stderr.contains("'A > S' has no leader"), "{}", failed.stderr);
     assert_eq!(archive.list()[0]["messages"], 0);
     (1..3).for_each(|server| cluster.resume(server));
     wait_until("a leader writes it", ELECTION, || {

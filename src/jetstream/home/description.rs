@@ -19,6 +19,13 @@ impl Home {
         Some((identity, entry.account.filter(|_| !entry.recorded.is_restoring).map(|_| self.mqtt.revision(of))))
     }
 
+    /// See [`JetStream::identify_replica`](crate::jetstream::JetStream::identify_replica).
+    pub(in crate::jetstream) fn identify_replica(&self, store: &Store, of: StreamId) -> Option<Identity> {
+        let id = self.streams.assignments.get(of).filter(|assigned| !assigned.is_unlisted)?.number;
+        let known = KnownStream::decode(store.stream_meta(of)?)?;
+        Some(Identity { account: known.account, name: known.config.name, id })
+    }
+
     /// Whether no publish would have to read an old message for a feature that the store does not know of.
     pub(in crate::jetstream) fn suits_tiering(&self, of: StreamId) -> bool {
         let config = self.streams.get(of).map(|entry| &entry.config);

@@ -32,6 +32,11 @@ impl JetStream {
         self.homes[log].identify(of)
     }
 
+    /// For one that does not lead. `None` unless the cluster has its stream.
+    pub(crate) fn identify_replica(&self, log: usize, store: &Store, of: StreamId) -> Option<Identity> {
+        self.homes[log].identify_replica(store, of)
+    }
+
     pub(crate) fn suits_tiering(&self, log: usize, of: StreamId) -> bool {
         self.homes[log].suits_tiering(of)
     }

@@ -318,11 +318,15 @@ impl Services<'_> {
     }
 
     fn listed(&self, place: Place) -> Option<Listed> {
-        let (protocol, identity, revision) = self.identify(place)?;
+        let SharedLog { store, groups, .. } = &self.logs[place.log];
+        let (term, has_lost_quorum) = (groups.term(place.of), groups.has_lost_quorum(place.of));
+        let replica = || self.jetstream.filter(|_| has_lost_quorum)?.identify_replica(place.log, store, place.of);
+        let (protocol, identity, revision) =
+            self.identify(place).or_else(|| Some((Protocol::JetStream, replica()?, None)))?;
         // A mirror that has copied all again needs a point, or its next removal would pass for a loss.
         let revision = revision.map(|revision| revision ^ self.gaps(place).last_id().unwrap_or(0) as u64);
-        let fingerprint = revision.and_then(|revision| fingerprint(&self.logs[place.log].store, place.of, revision));
-        Some(Listed { place, term: self.logs[place.log].groups.term(place.of), protocol, identity, fingerprint })
+        let fingerprint = revision.and_then(|revision| fingerprint(store, place.of, revision));
+        Some(Listed { place, term, protocol, identity, fingerprint, has_lost_quorum })
     }
 
     fn ties(&self, place @ Place { log, of, .. }: Place) -> Option<Vec<Tie>> {

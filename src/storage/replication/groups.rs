@@ -312,6 +312,11 @@ impl Groups {
         self.group(of).is_some_and(Group::serves)
     }
 
+    /// Whether a replica has had no leader since [`Event::QuorumLost`].
+    pub(crate) fn has_lost_quorum(&self, of: StreamId) -> bool {
+        self.group(of).is_some_and(Group::has_lost_quorum)
+    }
+
     /// The leader that a replica knows of.
     pub(crate) fn leader(&self, of: StreamId) -> Option<ServerId> {
         self.group(of)?.leader()

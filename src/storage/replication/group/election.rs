@@ -94,6 +94,10 @@ impl Group {
         }
     }
 
+    pub(in crate::storage::replication) fn has_lost_quorum(&self) -> bool {
+        self.leader.is_none() && self.following.quorum_lost_at.is_none()
+    }
+
     /// A server acts as the leader of a term. Returns whether it is followed.
     pub(super) fn hear_leader(&mut self, cx: &mut Context<'_>, leader: ServerId, term: u64) -> bool {
         // The last frames of a lost leader may come by another shard, and nothing would tell of its loss again.
