@@ -141,7 +141,7 @@ pub(super) type Data = SmallVec<[Bytes; 2]>;
 /// Orders replicas with different histories, together with the ids of their servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim {
-    /// One that is not in doubt asks nobody, so it never gives way to a claim.
+    /// It is not in doubt.
     pub(super) is_sure: bool,
     /// That of its last message. Of restored volumes, those that have served since have the latest.
     pub(super) last_time: u64,

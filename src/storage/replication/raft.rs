@@ -38,6 +38,8 @@ const PROBE_BYTES_MAX: usize = 16 << 10;
 
 /// Elections count in steps of so many terms.
 const TERMS_PER_ELECTION: u64 = 1 << 24;
+/// The most that are expected between two leaders which are paused at once.
+const UNHEARD_ELECTIONS_MAX: u64 = 1024;
 
 static LOGGER: LazyLock<slog::Logger> = LazyLock::new(|| slog::Logger::root(slog::Discard, slog::o!()));
 
@@ -316,6 +318,11 @@ impl Node {
         if self.raft.vote == 0 {
             self.raft.vote = self.raft.id;
         }
+    }
+
+    /// Goes on in a term that is later than that of any leader so far, also of one that it has not heard yet.
+    pub(super) fn leave_terms_behind(&mut self) {
+        self.spend_vote(self.term() + UNHEARD_ELECTIONS_MAX * TERMS_PER_ELECTION);
     }
 
     /// Takes note that an entry is committed. Returns whether the log has it.

@@ -5,6 +5,21 @@ use crate::storage::branches::{Branch, times_reached};
 use crate::storage::log::Urgency;
 
 impl Cluster {
+    /// So many servers with a group of all that has a leader.
+    fn with_voters(count: usize) -> Self {
+        let (mut cluster, voters) = (Self::new(count, Limits::default()), Vec::from_iter((0..count).map(id)));
+        for server in 0..count {
+            let (now, Server { store, groups, .. }) = cluster.touch(server);
+            groups.create(&now, store, GROUP, &voters, Birth::Fresh, stream::Config::default(), b"meta");
+        }
+        cluster.await_leader(50);
+        cluster
+    }
+
+    fn is_superseded(&self, server: usize) -> bool {
+        self.servers[server].events.contains(&Event::Superseded(self.of(server)))
+    }
+
     /// Kills all servers, and gives their disks.
     fn snapshots(&mut self) -> Vec<Disk> {
         (0..self.servers.len()).for_each(|server| self.kill(server));
@@ -20,12 +35,11 @@ impl Cluster {
     }
 }
 
-#[test]
-fn of_two_voters_with_two_histories_the_one_with_the_older_messages_gives_way() {
-    let mut cluster = Cluster::plain();
+/// Two sets of disks with different histories. The second has fewer messages, and later ones.
+fn two_histories(cluster: &mut Cluster) -> [Vec<Disk>; 2] {
     cluster.await_rest(500, 0);
     let empty = cluster.snapshots();
-    let [older, newer] = [9, 3].map(|count| {
+    [9, 3].map(|count| {
         cluster.restore(&Vec::from_iter(&empty));
         cluster.await_leader(1000);
         cluster.store(count, 100);
@@ -34,7 +48,13 @@ fn of_two_voters_with_two_histories_the_one_with_the_older_messages_gives_way() 
         cluster.store(1, 100);
         cluster.await_rest(500, count as u64 + 1);
         cluster.snapshots()
-    });
+    })
+}
+
+#[test]
+fn of_two_voters_with_two_histories_the_one_with_the_older_messages_gives_way() {
+    let mut cluster = Cluster::plain();
+    let [older, newer] = two_histories(&mut cluster);
     for (disks, superseded) in [([&older[0], &newer[1]], [true, false]), ([&newer[0], &older[1]], [false, true])] {
         cluster.restore(&disks);
         for server in 0..2 {
@@ -43,11 +63,67 @@ fn of_two_voters_with_two_histories_the_one_with_the_older_messages_gives_way() 
             groups.learn_members(&now, store, of, Members::new(Members::LEAP, &[id(0), id(1)], &[]));
         }
         cluster.run(5000);
-        assert_eq!(
-            [0, 1].map(|at| cluster.servers[at].events.contains(&Event::Superseded(cluster.of(at)))),
-            superseded
-        );
+        assert_eq!([0, 1].map(|at| cluster.is_superseded(at)), superseded);
         (0..2).for_each(|server| cluster.kill(server));
+    }
+}
+
+#[test]
+fn two_halves_compare_their_histories_without_a_sign_of_loss_whichever_starts_first() {
+    for half in [1, 2] {
+        let mut cluster = Cluster::with_voters(2 * half);
+        let [older, newer] = two_histories(&mut cluster);
+        for (disks, loser) in [([&older, &newer], 0), ([&newer, &older], 1)] {
+            for server in 0..2 * half {
+                cluster.run(if server == half { 4000 } else { 0 });
+                cluster.servers[server].disk = disks[server / half][server].clone();
+                cluster.restart(server);
+            }
+            cluster.run(10_000);
+            assert!((0..2 * half).all(|at| cluster.is_superseded(at) == (at / half == loser)), "{half}, {loser}");
+            (0..2 * half).for_each(|server| cluster.kill(server));
+        }
+    }
+}
+
+#[test]
+fn two_leaders_that_were_paused_give_way_to_a_restored_majority() {
+    for delay_ms in 0..12 {
+        let mut cluster = Cluster::with_voters(5);
+        cluster.await_rest(500, 0);
+        let empty = cluster.snapshots();
+        // Their terms are later than that of the majority will be.
+        for _ in 0..3 {
+            (0..5).for_each(|server| cluster.restart(server));
+            cluster.await_leader(1000);
+            cluster.run(100);
+            (0..5).for_each(|server| cluster.kill(server));
+        }
+        (0..5).for_each(|server| cluster.restart(server));
+        let lead = |cluster: &mut Cluster| {
+            let leader = cluster.await_leader(6000);
+            cluster.store(2, 100);
+            cluster.run(2000);
+            leader
+        };
+        let paused = [(); 2].map(|()| {
+            let leader = lead(&mut cluster);
+            cluster.servers[leader].is_frozen = true;
+            leader
+        });
+        let majority = Vec::from_iter(cluster.running());
+        majority.iter().for_each(|server| cluster.kill(*server));
+        for server in majority {
+            cluster.servers[server].disk = empty[server].clone();
+            cluster.restart(server);
+        }
+        lead(&mut cluster);
+        for server in paused {
+            cluster.servers[server].is_frozen = false;
+            cluster.run(delay_ms);
+        }
+        cluster.run(5000);
+        assert!((0..5).all(|at| cluster.is_superseded(at) == paused.contains(&at)), "{delay_ms} ms apart");
     }
 }
 

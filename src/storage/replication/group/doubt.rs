@@ -161,9 +161,10 @@ impl Doubt {
         (self.round, self.ask_at) = (self.round + 1, Tick::MIN);
     }
 
-    /// Believes a round that has enough reports, or begins the next. Without a sign of loss the first is good enough.
+    /// Believes a round that has enough reports, or begins the next. Without a sign of loss or a rival the first is good enough.
     fn end_round(&mut self, is_in_doubt: bool) {
-        if std::mem::take(&mut self.has_met_start) && (is_in_doubt || self.goal.is_some()) {
+        let has_rival = self.servers.iter().any(|asked| asked.report.is_some_and(|report| report.rival.is_some()));
+        if std::mem::take(&mut self.has_met_start) && (is_in_doubt || has_rival || self.goal.is_some()) {
             return self.begin_round();
         }
         let mut goal = Reported { last: ORIGIN, committed: self.committed, leads: None, rival: None };
@@ -348,7 +349,9 @@ impl Group {
     pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, term: u64, report: Report) {
         let Report { round, mut last, mut committed, is_leader, matched, mut members, lineage, claim, .. } = report;
         let is_rival = !lineage.is_empty() && committed != ORIGIN && self.has_diverged_from(cx, &lineage, committed);
-        let rival = is_rival.then_some((claim, from));
+        // One that does not count this replica among its voters may be from before it became one, and has yet to learn that.
+        let is_peer = self.state.is_in_doubt || members[1].is_voter(self.state.me);
+        let rival = (is_rival && is_peer).then_some((claim, from));
         if is_rival || self.is_of_other_history(cx, &lineage, last.max(committed)) {
             // It has nothing of this history that the replica lacks.
             (last, committed, *members) = Default::default();
@@ -385,7 +388,9 @@ impl Group {
         if doubt.has_enough_reports() {
             doubt.end_round(self.state.is_in_doubt);
         }
-        if self.state.is_in_doubt && doubt.is_outranked((self.claim(cx), self.state.me), self.node.members()) {
+        // Otherwise the minority would mostly give way before the broken rule had its effect.
+        let heeds_claims = self.state.is_in_doubt || !broken(Rule::OtherHistoryElected);
+        if heeds_claims && doubt.is_outranked((self.claim(cx), self.state.me), self.node.members()) {
             self.doubt = Some(doubt);
             return self.give_way(cx);
         }

@@ -36,6 +36,8 @@ pub(super) struct Following {
     resigned_term: u64,
     /// What was committed here when a leader of another history was last [challenged](super::history).
     pub(super) challenged_with: Option<EntryId>,
+    /// It [compares claims](Group::compare_claims) no sooner.
+    pub(super) compare_at: Tick,
     campaign_at: Tick,
     /// The kind of that campaign.
     campaign: Campaign,
@@ -52,6 +54,7 @@ impl Following {
     pub(super) fn new(now: Tick) -> Self {
         Self {
             heard: now,
+            compare_at: now,
             campaign_at: now,
             flush_ns_max: STALL_NS,
             next_flush_ns_max: STALL_NS,
@@ -186,6 +189,7 @@ impl Group {
 
     pub(super) fn take_vote_request(&mut self, cx: &mut Context<'_>, from: ServerId, mut message: Message) {
         let Body::RequestVote { campaign, last, members_version, ref lineage } = message.body else { return };
+        self.compare_claims(cx, lineage, last);
         if self.is_of_other_history(cx, lineage, last) {
             return self.greet_follower(from);
         }

@@ -10,8 +10,8 @@
 //!   an empty one. Nothing is merged. One in memory empties itself.
 //! - A voter first *challenges* such a leader to another election. The leader may have been paused while the volumes of
 //!   those who elected it were set back, and then has a late term but no majority.
-//! - Perhaps no history has a majority, as with two voters. So a replica in doubt whose history cannot get one is superseded
-//!   by a voter with a better [`Claim`] to another. The best claim stays.
+//! - Perhaps no history has a majority, as with two voters. So a replica that asks for reports, and whose history cannot get one,
+//!   is superseded by a voter with a better [`Claim`] to another. The best claim stays.
 //!
 //! Members that an operator has forced on a group begin an *epoch*, which each message names. Those that were left out may
 //! be a majority of the earlier one, so a message of another epoch has no effect but that the replica in the earlier one
@@ -26,6 +26,7 @@ use crate::storage::replication::Event;
 use crate::storage::replication::lineage::{History, Lineage};
 use crate::storage::replication::message::{Address, Body, Claim};
 use crate::storage::replication::state::{ORIGIN, is_as_good};
+use crate::storage::replication::timing::RETRY_NS;
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{EntryId, Notice};
 
@@ -149,14 +150,27 @@ impl Group {
     /// A leader has another history. A later term deposes it, so the next leader is elected by today's voters.
     pub(super) fn challenge_or_give_way(&mut self, cx: &mut Context<'_>, leader: ServerId) {
         let own = Some(self.last_committed(cx));
-        let has_say = self.records_lineage(cx) && self.node.members().is_voter(self.state.me);
+        let members = self.node.members();
+        let has_say =
+            self.records_lineage(cx) && members.is_voter(self.state.me) && members.is_majority(|it| it != leader);
         if !has_say || std::mem::replace(&mut self.following.challenged_with, own) == own {
             return self.give_way(cx);
         }
-        self.node.spend_vote(self.node.term() + 1);
+        self.node.leave_terms_behind();
         // The answer to its next heartbeat tells it the term.
         self.send(cx, leader, Body::Hello);
         self.lose_leader(cx, 0);
+    }
+
+    /// Asks for the claims if a candidate has another history, and all voters together have elected nobody.
+    pub(super) fn compare_claims(&mut self, cx: &Context<'_>, lineage: &Lineage, last: EntryId) {
+        let is_due = self.has_lost_quorum() && self.doubt.is_none() && self.following.compare_at <= cx.now;
+        let are_all_there = || self.node.members().all().all(|member| self.is_reachable(&cx.common.links, member));
+        if is_due && are_all_there() && !lineage.is_empty() && self.has_diverged_from(cx, lineage, last) {
+            // Meanwhile this replica campaigns, so that the other one compares them too.
+            self.following.compare_at = cx.now + RETRY_NS;
+            self.begin_doubt(cx, &[]);
+        }
     }
 
     /// Its history is not that of its group.
