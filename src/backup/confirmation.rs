@@ -20,7 +20,11 @@ pub(super) async fn confirm(context: &Context, stream: &Stream, base: Option<Poi
     if let Some(term) = *term {
         ask(&*context.shards, *shard, |answer| Task::Confirm(*place, term, answer)).await?;
     }
-    let is_assigned = || ask(&*context.shards, 0, |answer| Task::IsAssigned(identity.clone(), answer));
+    let is_assigned = async || {
+        let answer = ask(&*context.shards, 0, |answer| Task::IsAssigned(identity.clone(), answer)).await;
+        context.out_of_touch_since.update(|since| since.filter(|_| answer == Ok(false)));
+        answer
+    };
     if folder.source.protocol == Protocol::Streaming || is_assigned().await? {
         return Ok(());
     }
@@ -28,8 +32,10 @@ pub(super) async fn confirm(context: &Context, stream: &Stream, base: Option<Poi
     if base.is_some() && context.archive.points(folder).await?.pop() == base {
         return Ok(());
     }
-    let deadline = Instant::now() + TIMEOUT;
-    while Instant::now() < deadline {
+    // All streams share it, or each would keep the others waiting in its turn.
+    let since = context.out_of_touch_since.get().unwrap_or_else(Instant::now);
+    context.out_of_touch_since.set(Some(since));
+    while since.elapsed() < TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         if is_assigned().await? {
             return Ok(());

@@ -39,6 +39,8 @@ pub(super) struct Context {
     pub(super) retention_ns: i64,
     /// A step has missed a point or an object, so those of other streams may be gone too.
     pub(super) is_doubted: Cell<bool>,
+    /// When a step has begun to wait for a meta leader, unless one has answered since.
+    pub(super) out_of_touch_since: Cell<Option<Instant>>,
     /// The time and the path of the latest complete point of any stream.
     latest: RefCell<Option<(Time, String)>>,
     buffers: Arc<Semaphore>,
@@ -100,6 +102,7 @@ impl Context {
             shards,
             retention_ns,
             is_doubted: false.into(),
+            out_of_touch_since: None.into(),
             latest: None.into(),
             buffers: Arc::new(Semaphore::new(BUFFERS)),
         }
