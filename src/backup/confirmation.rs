@@ -14,7 +14,8 @@ use super::{Error, Result};
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Comes after the time of the point has been taken. That builds on `base`.
+/// Comes after the time of the point has been taken. That builds on `base`, which is `None` also if another server has had the
+/// only replica then.
 pub(super) async fn confirm(context: &Context, stream: &Stream, base: Option<PointName>) -> Result<()> {
     let Stream { folder, identity, shard, place, term } = stream;
     if let Some(term) = *term {

@@ -117,6 +117,8 @@ pub(crate) struct Listed {
 pub(crate) struct Capture {
     pub(crate) description: Description,
     pub(crate) fingerprint: u64,
+    /// The id of this server, if it has the only replica of a stream of a cluster. It is part of the fingerprint.
+    pub(crate) holder: Option<u64>,
     pub(crate) state: State,
     pub(crate) live: Live,
     /// The numbers that have left it because their messages were damaged.

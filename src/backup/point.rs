@@ -66,6 +66,9 @@ pub(crate) struct Point {
     /// Of a partial point of a full backup: the chunks from this number on are still to be written again.
     #[prost(uint64, optional, tag = 16)]
     pub(super) rewrite_from: Option<u64>,
+    /// See [`Capture::holder`](super::export::Capture::holder).
+    #[prost(uint64, optional, tag = 17)]
+    pub(super) holder: Option<u64>,
 }
 
 /// One in the folder `data`.

@@ -231,8 +231,9 @@ impl Chain {
         }
         let begun = Instant::now();
         let Draft { capture, time, last_gap, kept, has_lost } = self.draft(context, stream, may_merge).await?;
-        let Capture { description, fingerprint, state, live, hold, .. } = capture;
-        confirm(context, stream, self.base.as_ref().map(|base| base.name)).await?;
+        let Capture { description, fingerprint, state, live, hold, holder, .. } = capture;
+        let own = self.base.as_ref().filter(|base| base.point.holder == holder);
+        confirm(context, stream, own.map(|base| base.name)).await?;
         if let Some(time) = self.complete_at.filter(|_| has_lost) {
             tracing::warn!(
                 "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
@@ -260,6 +261,7 @@ impl Chain {
             before_loss: self.before_loss,
             last_gap,
             rewrite_from: None,
+            holder,
         };
         // A partial point is replaced by its child.
         let mut partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);

@@ -145,15 +145,23 @@ fn a_leader_that_no_majority_answers_writes_no_point() {
     });
 }
 
+/// For [`placed_on`].
+fn start_tagged(archive: &Archive) -> Cluster {
+    Cluster::start_with(&[1; 3], |number, settings| {
+        settings.top += &format!("\nserver_tags: [t{number}]{}", archive.block("interval: 100ms"));
+    })
+}
+
+fn placed_on(name: &str, server: usize) -> Value {
+    json!({"name": name, "placement": {"tags": [format!("t{server}")]}})
+}
+
 #[test]
 fn a_server_that_is_cut_off_goes_on_with_its_streams_but_brings_no_deleted_one_back() {
     let archive = Archive::directory();
-    let mut cluster = Cluster::start_with(&[1; 3], |number, settings| {
-        settings.top += &format!("\nserver_tags: [t{number}]{}", archive.block("interval: 100ms"));
-    });
+    let mut cluster = start_tagged(&archive);
     let create = |cluster: &Cluster, name: &str, server: usize| {
-        let config = json!({"name": name, "placement": {"tags": [format!("t{server}")]}});
-        cluster.caller(server).expect(&format!("STREAM.CREATE.{name}"), &config);
+        cluster.caller(server).expect(&format!("STREAM.CREATE.{name}"), &placed_on(name, server));
         cluster.caller(server).store(name, "1");
     };
     let counts = || Vec::from_iter(archive.list().iter().map(|it| json!([it["stream"], it["messages"]])));
@@ -172,6 +180,28 @@ fn a_server_that_is_cut_off_goes_on_with_its_streams_but_brings_no_deleted_one_b
     wait_until("it gives up", ELECTION, || cluster[0].stderr().contains("'A > S': no meta leader confirms"));
     wait_until("the other one is written", ELECTION, || counts().contains(&json!(["KEPT", 2])));
     assert!(counts().contains(&json!(["S", 3])) && !counts().contains(&json!(["S", 2])), "{:?}", counts());
+}
+
+#[test]
+fn an_old_volume_that_starts_alone_builds_on_no_point_of_the_server_that_has_its_stream_now() {
+    let archive = Archive::directory();
+    let mut cluster = start_tagged(&archive);
+    cluster.caller(0).expect("STREAM.CREATE.S", &placed_on("S", 0));
+    cluster.caller(0).store("S", "1");
+    back_up(&cluster[0]);
+    let snapshot = cluster.snapshot(0);
+    cluster.restart(0);
+    cluster.await_healthy();
+    cluster.caller(1).expect("STREAM.UPDATE.S", &placed_on("S", 1));
+    wait_until("it has moved", ELECTION, || cluster[0].get_json("/jsz")["streams"] == 0);
+    wait_until("it has a point there", ELECTION, || try_back_up(&cluster[1], &[]).code == Some(0));
+
+    (1..3).for_each(|server| cluster.kill(server));
+    cluster.restore(0, &snapshot);
+    cluster.restart(0);
+    assert_eq!(cluster.caller(0).store("S", "stale"), 2);
+    wait_until("it gives up", ELECTION, || cluster[0].stderr().contains("'A > S': no meta leader confirms"));
+    assert_eq!(archive.list()[0]["messages"], 1);
 }
 
 /// Until `M` has come to the third message of its origin, and has so many.

@@ -5,6 +5,7 @@ use super::{Context, Home};
 use crate::base::clock::Time;
 use crate::jetstream::api::archive::CONSUMERS;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
+use crate::jetstream::records::KnownStream;
 use crate::storage::log::StreamId;
 use crate::storage::shared::{Description, Gaps, Identity, Item, Tie};
 use crate::storage::store::Store;
@@ -24,6 +25,10 @@ impl Home {
         let id = self.streams.assignments.get(of).filter(|assigned| !assigned.is_unlisted)?.number;
         let known = KnownStream::decode(store.stream_meta(of)?)?;
         Some(Identity { account: known.account, name: known.config.name, id })
+    }
+
+    pub(in crate::jetstream) fn is_of_cluster(&self, of: StreamId) -> bool {
+        self.streams.assignments.contains(of)
     }
 
     /// Whether no publish would have to read an old message for a feature that the store does not know of.

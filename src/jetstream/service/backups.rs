@@ -2,10 +2,12 @@
 
 use super::JetStream;
 use crate::base::clock::Clock;
+use crate::base::server_id::ServerId;
 use crate::jetstream::cluster::Mode;
 use crate::jetstream::home::{Context, StoreView};
 use crate::shard::service::Outbox;
 use crate::storage::log::StreamId;
+use crate::storage::replication::Groups;
 use crate::storage::shared::{Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::Store;
 
@@ -35,6 +37,12 @@ impl JetStream {
     /// For one that does not lead. `None` unless the cluster has its stream.
     pub(crate) fn identify_replica(&self, log: usize, store: &Store, of: StreamId) -> Option<Identity> {
         self.homes[log].identify_replica(store, of)
+    }
+
+    /// This server, if it has the only vote in a stream of its cluster.
+    pub(crate) fn holder(&self, log: usize, groups: &Groups, of: StreamId) -> Option<ServerId> {
+        let is_alone = self.homes[log].is_of_cluster(of) && groups.members(of).is_none_or(|it| it.voters.len() == 1);
+        is_alone.then(|| ServerId::of(&self.server.name))
     }
 
     pub(crate) fn suits_tiering(&self, log: usize, of: StreamId) -> bool {

@@ -12,6 +12,7 @@ use crate::backup::export::{
 };
 use crate::backup::names::{Protocol, Source};
 use crate::base::clock::Clock;
+use crate::base::server_id::ServerId;
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::{Pending, StreamId};
@@ -68,6 +69,7 @@ struct Capturing {
     term: Option<u64>,
     description: Description,
     fingerprint: u64,
+    holder: Option<u64>,
     after: u64,
     anchor: AnchorQuery,
     query: StateQuery,
@@ -107,8 +109,17 @@ impl Exports {
                 else {
                     return drop(answer.send(Err(GONE.to_owned())));
                 };
-                let job =
-                    Capturing { term, description, fingerprint, after, anchor, query: StateQuery::default(), answer };
+                let holder = services.holder(place);
+                let job = Capturing {
+                    term,
+                    description,
+                    fingerprint,
+                    holder,
+                    after,
+                    anchor,
+                    query: StateQuery::default(),
+                    answer,
+                };
                 self.jobs.push_back((place, Job::Capture(Box::new(job))));
             }
             Task::Live(place, answer) => {
@@ -185,8 +196,8 @@ impl Capturing {
         };
         let damaged = store.stream(of)?.damaged().collect();
         let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
-        let Self { description, fingerprint, answer, .. } = *self;
-        let _ = answer.send(Ok(Capture { description, fingerprint, state, live, damaged, anchor, hold }));
+        let Self { description, fingerprint, holder, answer, .. } = *self;
+        let _ = answer.send(Ok(Capture { description, fingerprint, holder, state, live, damaged, anchor, hold }));
         None
     }
 
@@ -325,8 +336,13 @@ impl Services<'_> {
             self.identify(place).or_else(|| Some((Protocol::JetStream, replica()?, None)))?;
         // A mirror that has copied all again needs a point, or its next removal would pass for a loss.
         let revision = revision.map(|revision| revision ^ self.gaps(place).last_id().unwrap_or(0) as u64);
+        let revision = revision.map(|revision| revision ^ self.holder(place).unwrap_or(0));
         let fingerprint = revision.and_then(|revision| fingerprint(store, place.of, revision));
         Some(Listed { place, term, protocol, identity, fingerprint, has_lost_quorum })
+    }
+
+    fn holder(&self, Place { log, of, .. }: Place) -> Option<u64> {
+        self.jetstream?.holder(log, &self.logs[log].groups, of).map(ServerId::get)
     }
 
     fn ties(&self, place @ Place { log, of, .. }: Place) -> Option<Vec<Tie>> {
