@@ -108,7 +108,9 @@ pub(crate) struct Listed {
     pub(crate) identity: Identity,
     /// Changes with the messages, the configuration and the consumers. `None` unless the stream is served here.
     pub(crate) fingerprint: Option<u64>,
-    /// Then no server writes its points.
+    /// No server is known to serve it, as during a start or an election.
+    pub(crate) is_unserved: bool,
+    /// That has lasted too long for an election.
     pub(crate) has_lost_quorum: bool,
 }
 

@@ -39,6 +39,10 @@ pub(super) struct Scheduler<'a> {
     sweeps: Sweeps,
     /// When the listing of the last round began.
     listed_at: Instant,
+    /// That of the round before. A stream that has come here since may have missed the last one.
+    listed_before: Instant,
+    /// A stream that may come to be served here has missed the last listing.
+    awaits_stream: bool,
     listing_failure: Option<String>,
     /// Names a stream with a replica here that has had no leader for a while.
     quorum_failure: Option<String>,
@@ -117,6 +121,8 @@ impl<'a> Scheduler<'a> {
             retries,
             sweeps,
             listed_at,
+            listed_before: listed_at,
+            awaits_stream: false,
             listing_failure: None,
             quorum_failure: None,
             reported_at,
@@ -128,14 +134,14 @@ impl<'a> Scheduler<'a> {
     pub(super) async fn run(mut self, interval: Duration) {
         let (mut round_at, mut next_listing) = (Instant::now(), Instant::now());
         loop {
-            let has_failed = tokio::select! {
+            let must_retry = tokio::select! {
                 () = tokio::time::sleep_until(next_listing.into()) => {
                     let is_due = round_at <= Instant::now();
                     round_at = if is_due { next_round(interval) } else { round_at };
                     next_listing = round_at;
                     let listed = self.list(is_due || self.listing_failure.is_some() || self.context.is_doubted.get()).await;
                     self.listing_failure = listed.err().map(|error| self.shared.note_failure(error.to_string()));
-                    self.listing_failure.is_some() || self.quorum_failure.is_some()
+                    self.listing_failure.is_some() || self.awaits_stream
                 }
                 () = self.shared.requested.notified() => {
                     [round_at, next_listing, self.next_audit] = [Instant::now(); 3];
@@ -144,7 +150,7 @@ impl<'a> Scheduler<'a> {
                 Some(step) = self.steps.join_next() => self.end_step(step.expect("no step is aborted")),
                 has_failed = self.sweeps.end_next(self.shared) => has_failed,
             };
-            if has_failed {
+            if must_retry {
                 next_listing = next_listing.min(Instant::now() + RETRY_INTERVAL);
             }
             while self.steps.len() < STEPS_MAX
@@ -158,7 +164,7 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// Between two rounds it is only for what has failed, and the changes of other streams wait.
+    /// Between two rounds it is only for what has failed or was not served, and the changes of other streams wait.
     async fn list(&mut self, is_round: bool) -> Result<()> {
         let begun = Instant::now();
         if self.context.is_doubted.get() || self.next_audit <= begun {
@@ -168,14 +174,15 @@ impl<'a> Scheduler<'a> {
         let full_requests = self.shared.full_requests();
         let sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
         let mut all = Vec::new();
+        self.awaits_stream = false;
         for shard in 0..shards.count() {
             let mut next = Some(None);
             while let Some(after) = next {
                 let (page, more) = ask(shards, shard, |answer| Task::List(after, answer)).await?;
                 for listed in page {
-                    let Some((source, _)) = sources.iter().find(|(it, _)| it.protocol == listed.protocol) else {
-                        continue;
-                    };
+                    let source = sources.iter().find(|(it, _)| it.protocol == listed.protocol);
+                    self.awaits_stream |= listed.is_unserved || source.is_none();
+                    let Some((source, _)) = source else { continue };
                     let identity = &listed.identity;
                     all.push((Folder::new(source, &identity.account, &identity.name, identity.id), shard, listed));
                 }
@@ -185,7 +192,10 @@ impl<'a> Scheduler<'a> {
         let leaderless = all.iter().find(|(.., listed)| listed.has_lost_quorum).map(|(.., it)| describe(&it.identity));
         self.quorum_failure = leaderless.map(|name| self.shared.note_failure(format!("{name} has no leader")));
         self.sweeps.begin(&self.context, sources, &Vec::from_iter(all.iter().map(|(folder, ..)| folder)));
-        self.take_streams(all, if is_round { begun } else { self.listed_at }, full_requests > 0);
+        if is_round {
+            self.listed_before = std::mem::replace(&mut self.listed_at, begun);
+        }
+        self.take_streams(all, full_requests > 0);
         self.shared.take_full_requests(full_requests);
         Ok(())
     }
@@ -216,8 +226,8 @@ impl<'a> Scheduler<'a> {
         Ok(!matches!(self.context.archive.find_missing(samples.unwrap_or_default()).await, Ok(Some(_))))
     }
 
-    fn take_streams(&mut self, all: Vec<(Folder, usize, Listed)>, listed_at: Instant, wants_full: bool) {
-        let mut former = std::mem::take(&mut self.streams);
+    fn take_streams(&mut self, all: Vec<(Folder, usize, Listed)>, wants_full: bool) {
+        let (mut former, listed_at) = (std::mem::take(&mut self.streams), self.listed_at);
         for (folder, shard, Listed { place, term, identity, fingerprint, .. }) in all {
             let Some(fingerprint) = fingerprint else { continue };
             let stream = Stream { folder: folder.clone(), identity, shard, place, term };
@@ -233,7 +243,7 @@ impl<'a> Scheduler<'a> {
                     stream,
                     fingerprint,
                     saved: None,
-                    covered: self.listed_at,
+                    covered: self.listed_before,
                     wants_full,
                     chain: None,
                     is_stale: false,
@@ -252,7 +262,6 @@ impl<'a> Scheduler<'a> {
         }
         // A second step must not begin beside the one that is under way, should the stream come back.
         self.streams.extend(former.into_iter().filter(|(_, tracked)| tracked.is_busy));
-        self.listed_at = listed_at;
     }
 
     fn next_in_turn(&mut self) -> Option<Folder> {

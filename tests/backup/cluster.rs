@@ -145,6 +145,19 @@ fn a_leader_that_no_majority_answers_writes_no_point() {
     });
 }
 
+#[test]
+fn streams_that_were_not_served_yet_at_the_start_need_not_wait_for_the_interval() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(""));
+    for (name, replicas) in [("ONE", 1), ("THREE", 3)] {
+        cluster.caller(0).expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name, "num_replicas": replicas}));
+        cluster.caller(0).store(name, "1");
+    }
+    (0..3).for_each(|server| cluster.kill(server));
+    (0..3).for_each(|server| cluster.restart(server));
+    wait_until("both are written", ELECTION, || archive.list().iter().filter(|it| it["messages"] == 1).count() == 2);
+}
+
 /// For [`placed_on`].
 fn start_tagged(archive: &Archive) -> Cluster {
     Cluster::start_with(&[1; 3], |number, settings| {

@@ -34,7 +34,7 @@ impl JetStream {
         self.homes[log].identify(of)
     }
 
-    /// For one that does not lead. `None` unless the cluster has its stream.
+    /// For one that is not served here. `None` unless the cluster has its stream.
     pub(crate) fn identify_replica(&self, log: usize, store: &Store, of: StreamId) -> Option<Identity> {
         self.homes[log].identify_replica(store, of)
     }

@@ -331,14 +331,16 @@ impl Services<'_> {
     fn listed(&self, place: Place) -> Option<Listed> {
         let SharedLog { store, groups, .. } = &self.logs[place.log];
         let (term, has_lost_quorum) = (groups.term(place.of), groups.has_lost_quorum(place.of));
-        let replica = || self.jetstream.filter(|_| has_lost_quorum)?.identify_replica(place.log, store, place.of);
-        let (protocol, identity, revision) =
-            self.identify(place).or_else(|| Some((Protocol::JetStream, replica()?, None)))?;
+        let follows = groups.leader(place.of).is_some_and(|leader| Some(leader) != groups.owner(place.of));
+        let replica = || self.jetstream.filter(|_| !follows)?.identify_replica(place.log, store, place.of);
+        let known = self.identify(place);
+        let is_unserved = !follows && known.as_ref().is_none_or(|(.., revision)| revision.is_none() && term.is_some());
+        let (protocol, identity, revision) = known.or_else(|| Some((Protocol::JetStream, replica()?, None)))?;
         // A mirror that has copied all again needs a point, or its next removal would pass for a loss.
         let revision = revision.map(|revision| revision ^ self.gaps(place).last_id().unwrap_or(0) as u64);
         let revision = revision.map(|revision| revision ^ self.holder(place).unwrap_or(0));
         let fingerprint = revision.and_then(|revision| fingerprint(store, place.of, revision));
-        Some(Listed { place, term, protocol, identity, fingerprint, has_lost_quorum })
+        Some(Listed { place, term, protocol, identity, fingerprint, is_unserved, has_lost_quorum })
     }
 
     fn holder(&self, Place { log, of, .. }: Place) -> Option<u64> {
