@@ -76,14 +76,18 @@ impl Sweeper {
 
 /// Makes sure that the last point of a folder is a mark, and returns that.
 async fn mark(archive: &Archive, folder: &Folder) -> Result<PointName> {
-    let last = archive.points(folder).await?.pop();
-    if let Some(mark) = last.filter(|name| name.kind == PointKind::Deleted) {
-        return Ok(mark);
+    let mut written = None;
+    // A server that is cut off may write a later point until it sees the mark.
+    loop {
+        let last = archive.points(folder).await?.pop().max(written);
+        if let Some(mark) = last.filter(|name| name.kind == PointKind::Deleted) {
+            return Ok(mark);
+        }
+        let time = now().max(last.map_or(0, |name| name.time + 1));
+        let mark = *written.insert(PointName { time, parent: 0, kind: PointKind::Deleted });
+        archive.create_folder(folder).await?;
+        archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
     }
-    let mark = PointName { time: now().max(last.map_or(0, |name| name.time + 1)), parent: 0, kind: PointKind::Deleted };
-    archive.create_folder(folder).await?;
-    archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
-    Ok(mark)
 }
 
 /// No point is ever without its objects, and the mark goes last.

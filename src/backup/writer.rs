@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
 use super::base::Base;
-use super::confirmation::confirm;
+use super::confirmation::{confirm, withdraw_if_contested};
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
 use super::names::{Folder, PointKind, PointName};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
@@ -233,7 +233,8 @@ impl Chain {
         let Draft { capture, time, last_gap, kept, has_lost } = self.draft(context, stream, may_merge).await?;
         let Capture { description, fingerprint, state, live, hold, holder, .. } = capture;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder);
-        confirm(context, stream, own.map(|base| base.name)).await?;
+        let is_taken_over = self.base.is_some() && own.is_none();
+        let is_confirmed = confirm(context, stream, own.map(|base| base.name)).await?;
         if let Some(time) = self.complete_at.filter(|_| has_lost) {
             tracing::warn!(
                 "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
@@ -286,6 +287,9 @@ impl Chain {
         let parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
         let name = PointName { time, parent, kind: if is_complete { PointKind::Complete } else { PointKind::Partial } };
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
+        if is_taken_over || !is_confirmed {
+            withdraw_if_contested(context, folder, self.newest.max(partial), name).await?;
+        }
         if is_complete {
             let samples = self.base.iter().map(|base| folder.point(base.name)).chain(point.samples(folder));
             let missing = archive.find_missing(samples.collect()).await?;
