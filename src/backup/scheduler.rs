@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::export::{Listed, Task, ask};
+use super::export::{Existing, Listed, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
@@ -41,7 +41,7 @@ pub(super) struct Scheduler<'a> {
     listed_at: Instant,
     /// That of the round before. A stream that has come here since may have missed the last one.
     listed_before: Instant,
-    /// A stream that may come to be served here has missed the last listing.
+    /// A stream that comes to be served here may have missed the last listing.
     awaits_stream: bool,
     listing_failure: Option<String>,
     /// Names a stream with a replica here that has had no leader for a while.
@@ -174,7 +174,8 @@ impl<'a> Scheduler<'a> {
         let full_requests = self.shared.full_requests();
         let sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
         let mut all = Vec::new();
-        self.awaits_stream = false;
+        // The followers of a leader that has just failed do not know it yet.
+        self.awaits_stream = is_round && sources.iter().any(|(_, existing)| !matches!(existing, Existing::Here));
         for shard in 0..shards.count() {
             let mut next = Some(None);
             while let Some(after) = next {
