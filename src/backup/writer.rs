@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
 use super::base::Base;
-use super::confirmation::{confirm, withdraw_if_contested};
+use super::confirmation::{Line, check_takeover, confirm, withdraw_if_contested};
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
 use super::names::{Folder, PointKind, PointName};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
@@ -66,6 +66,8 @@ pub(super) struct Chain {
     newest: Option<PointName>,
     /// The time of the last complete one.
     complete_at: Option<Time>,
+    /// See [`Line::since`].
+    line_since: Option<Time>,
     base: Option<Base>,
     /// Then the base only tells whether the stream has lost changes.
     has_former_key: bool,
@@ -229,12 +231,12 @@ impl Chain {
         {
             self.load(context, stream).await?;
         }
-        let begun = Instant::now();
+        let (begun, former_holder) = (Instant::now(), self.base.as_ref().map(|base| base.point.holder));
         let Draft { capture, time, last_gap, kept, has_lost } = self.draft(context, stream, may_merge).await?;
         let Capture { description, fingerprint, state, live, hold, holder, .. } = capture;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder);
-        let is_taken_over = self.base.is_some() && own.is_none();
-        let is_confirmed = confirm(context, stream, own.map(|base| base.name)).await?;
+        let line = own.map(|base| Line { since: *self.line_since.get_or_insert(base.name.time), last: base.name });
+        let unconfirmed = confirm(context, stream, line).await?;
         if let Some(time) = self.complete_at.filter(|_| has_lost) {
             tracing::warn!(
                 "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
@@ -287,8 +289,13 @@ impl Chain {
         let parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
         let name = PointName { time, parent, kind: if is_complete { PointKind::Complete } else { PointKind::Partial } };
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
-        if is_taken_over || !is_confirmed {
-            withdraw_if_contested(context, folder, self.newest.max(partial), name).await?;
+        if let Some(line) = unconfirmed {
+            withdraw_if_contested(context, folder, Line { last: name, ..line }, partial).await?;
+        } else {
+            self.line_since = Some(time);
+            if former_holder.is_some_and(|former| former != holder) {
+                check_takeover(context, folder, name).await?;
+            }
         }
         if is_complete {
             let samples = self.base.iter().map(|base| folder.point(base.name)).chain(point.samples(folder));
