@@ -84,7 +84,7 @@ pub(super) async fn withdraw_if_contested(
     Err(Error::Failed(CONTESTED.to_owned()))
 }
 
-/// Follows the first point of a server that has taken a single replica over. If the former one has overtaken it, the retry prevails.
+/// Follows the first point of a server that may have taken a single replica over. If the former one has overtaken it, the retry prevails.
 pub(super) async fn check_takeover(context: &Context, folder: &Folder, own: PointName) -> Result<()> {
     let is_last = context.archive.points(folder).await?.pop() == Some(own);
     is_last.then_some(()).ok_or_else(|| Error::Failed(CONTESTED.to_owned()))

@@ -293,7 +293,7 @@ impl Chain {
             withdraw_if_contested(context, folder, Line { last: name, ..line }, partial).await?;
         } else {
             self.line_since = Some(time);
-            if former_holder.is_some_and(|former| former != holder) {
+            if self.newest.is_some() && former_holder != Some(holder) {
                 check_takeover(context, folder, name).await?;
             }
         }
