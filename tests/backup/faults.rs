@@ -360,6 +360,7 @@ fn a_restore_names_the_point_with_the_messages_that_a_start_has_found_damaged() 
 #[test]
 fn a_message_that_store_and_archive_have_lost_is_named_and_the_others_are_uploaded_once() {
     let (archive, mut origin, _) = damaged_after(libc::SIGTERM);
+    back_up(&origin.server);
     archive.objects("data").into_iter().for_each(|path| fs::remove_file(path).unwrap());
     let uploaded_by_failure = || {
         let failed = try_back_up(&origin.server, &[]);
@@ -385,6 +386,8 @@ fn a_full_backup_of_several_steps_keeps_only_the_object_with_a_damaged_message()
     let former = archive.objects("data");
     origin.store_doomed();
     origin.damage(libc::SIGTERM);
+    // The start must not list the objects while they are being removed.
+    back_up(&origin.server);
     former.iter().for_each(|path| fs::remove_file(path).unwrap());
 
     let failed = try_back_up(&origin.server, &["--full"]);
