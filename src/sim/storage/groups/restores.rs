@@ -87,6 +87,32 @@ fn two_halves_compare_their_histories_without_a_sign_of_loss_whichever_starts_fi
 }
 
 #[test]
+fn a_voter_with_only_an_uncommitted_entry_of_another_history_does_not_block_the_other_one() {
+    let mut stalemates = 0;
+    for delay_ms in 0..8 {
+        let mut cluster = Cluster::with_voters(2);
+        cluster.store(2, 100);
+        cluster.await_rest(500, 2);
+        let common = cluster.snapshots();
+        cluster.restore(&Vec::from_iter(&common));
+        cluster.await_leader(1000);
+        cluster.store(3, 100);
+        let committed = cluster.snapshots();
+        // The terms are a matter of chance.
+        cluster.run(delay_ms);
+        cluster.restore(&Vec::from_iter(&common));
+        cluster.await_leader(1000);
+        let elected = cluster.snapshots();
+        cluster.restore(&[&committed[0], &elected[1]]);
+        cluster.until(15_000, "a decision", |cluster| cluster.leader_of(GROUP) == Some(0) || cluster.is_superseded(1));
+        cluster.run(5000);
+        assert!(!cluster.is_superseded(0), "{delay_ms} ms later");
+        stalemates += usize::from(cluster.is_superseded(1));
+    }
+    assert!(stalemates > 0);
+}
+
+#[test]
 fn two_leaders_that_were_paused_give_way_to_a_restored_majority() {
     for delay_ms in 0..12 {
         let mut cluster = Cluster::with_voters(5);

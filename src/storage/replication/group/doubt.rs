@@ -89,7 +89,7 @@ struct Reported {
     committed: EntryId,
     /// The term of its sender, if that leads it or has led it.
     leads: Option<u64>,
-    /// If its sender has committed another history.
+    /// If its sender has another history.
     rival: Option<(Claim, ServerId)>,
 }
 
@@ -351,7 +351,11 @@ impl Group {
         let is_rival = !lineage.is_empty() && committed != ORIGIN && self.has_diverged_from(cx, &lineage, committed);
         // One that does not count this replica among its voters may be from before it became one, and has yet to learn that.
         let is_peer = self.state.is_in_doubt || members[1].is_voter(self.state.me);
-        let rival = (is_rival && is_peer).then_some((claim, from));
+        // Neither would vote for the other: one has the better log, and lacks a commit of the other.
+        let is_stalemate = self.has_lost_quorum()
+            && !lineage.is_empty()
+            && (self.is_of_other_history(cx, &lineage, last) || self.has_gone_on_without(cx, committed));
+        let rival = ((is_rival || is_stalemate) && is_peer).then_some((claim, from));
         if is_rival || self.is_of_other_history(cx, &lineage, last.max(committed)) {
             // It has nothing of this history that the replica lacks.
             (last, committed, *members) = Default::default();

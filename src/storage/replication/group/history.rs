@@ -11,7 +11,8 @@
 //! - A voter first *challenges* such a leader to another election. The leader may have been paused while the volumes of
 //!   those who elected it were set back, and then has a late term but no majority.
 //! - Perhaps no history has a majority, as with two voters. So a replica that asks for reports, and whose history cannot get one,
-//!   is superseded by a voter with a better [`Claim`] to another. The best claim stays.
+//!   is superseded by a voter with a better [`Claim`] to another. The best claim stays. Where elections have failed, a log
+//!   that has gone on without a commit of the other one counts as a history too, although its end is not known to be committed.
 //!
 //! Members that an operator has forced on a group begin an *epoch*, which each message names. Those that were left out may
 //! be a majority of the earlier one, so a message of another epoch has no effect but that the replica in the earlier one
@@ -119,6 +120,12 @@ impl Group {
         is_as_good(last, own) && lineage.lacks(own, last) && !broken(Rule::OtherHistoryElected)
     }
 
+    /// The reverse: whether this log has gone on without an entry of another one.
+    pub(super) fn has_gone_on_without(&self, cx: &Context<'_>, id: EntryId) -> bool {
+        let last = self.node.entries().last();
+        id != ORIGIN && is_as_good(last, id) && self.whole_lineage(cx).lacks(id, last)
+    }
+
     /// Whether a log with these entries cannot have all that is committed here.
     pub(super) fn is_contradicted(&self, cx: &Context<'_>, mut ids: impl Iterator<Item = EntryId>) -> bool {
         let own = self.last_committed(cx);
@@ -166,7 +173,8 @@ impl Group {
     pub(super) fn compare_claims(&mut self, cx: &Context<'_>, lineage: &Lineage, last: EntryId) {
         let is_due = self.has_lost_quorum() && self.doubt.is_none() && self.following.compare_at <= cx.now;
         let are_all_there = || self.node.members().all().all(|member| self.is_reachable(&cx.common.links, member));
-        if is_due && are_all_there() && !lineage.is_empty() && self.has_diverged_from(cx, lineage, last) {
+        let differs = || self.has_diverged_from(cx, lineage, last) || self.has_gone_on_without(cx, last);
+        if is_due && are_all_there() && !lineage.is_empty() && differs() {
             // Meanwhile this replica campaigns, so that the other one compares them too.
             self.following.compare_at = cx.now + RETRY_NS;
             self.begin_doubt(cx, &[]);
