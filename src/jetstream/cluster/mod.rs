@@ -954,6 +954,7 @@ impl Cluster {
                     |record: &Arc<StreamRecord>| context.server.accounts.with_streams(&record.name().0).is_none();
                 self.needs_review |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
                 let assignment = new.as_deref().and_then(StreamRecord::assignment);
+                assignment.into_iter().for_each(|assignment| context.log.groups.date_values(of, assignment.created));
                 let former = old.as_deref().and_then(StreamRecord::assignment);
                 if former.is_some() != assignment.is_some() {
                     RelayMessage::Number(NumberChange::Stream { number, is_assigned: assignment.is_some() })

@@ -14,7 +14,7 @@ use super::message::{Address, Body, Message};
 use super::state::{Members, State};
 use super::timing::STALL_NS;
 use super::{Birth, Elections, Event, GroupId, Seat, Status, StepDownError, Transport};
-use crate::base::clock::{Clock, Tick};
+use crate::base::clock::{Clock, Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::log::{LogId, SpaceClass, StreamId};
@@ -363,6 +363,11 @@ impl Groups {
     /// Whether a history is known to have all that a replica has committed.
     pub(crate) fn is_part_of(&self, of: StreamId, history: &History) -> bool {
         self.group(of).is_some_and(|group| group.is_part_of(history))
+    }
+
+    /// A group without messages has committed a value of this time. Of two histories, that with the later one goes on.
+    pub(crate) fn date_values(&mut self, of: StreamId, time: Time) {
+        self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.date_values(time));
     }
 
     pub(crate) fn elections(&self) -> Elections {

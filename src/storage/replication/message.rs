@@ -143,7 +143,7 @@ pub(super) type Data = SmallVec<[Bytes; 2]>;
 pub(super) struct Claim {
     /// It is not in doubt.
     pub(super) is_sure: bool,
-    /// That of its last message. Of restored volumes, those that have served since have the latest.
+    /// That of its last message, or of its values. Of restored volumes, those that have served since have the latest.
     pub(super) last_time: u64,
     pub(super) commit: u64,
 }

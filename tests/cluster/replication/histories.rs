@@ -82,6 +82,24 @@ fn a_leader_that_was_paused_gives_way_to_a_restored_majority_although_its_term_i
 }
 
 #[test]
+fn of_two_histories_of_the_metadata_without_a_majority_the_one_with_the_newest_stream_goes_on() {
+    skip_on_peer(ON_PEER);
+    let mut cluster = Cluster::start(&[1, 1]);
+    let common = [0, 1].map(|server| cluster.snapshot(server));
+    let [longer, newer] = [&["A", "B", "C", "D"][..], &["NEW", "NEWEST"]].map(|names| {
+        (0..2).for_each(|server| cluster.restore(server, &common[server]));
+        (0..2).for_each(|server| cluster.restart(server));
+        names.iter().for_each(|name| _ = create(&mut cluster.caller(0), name, &json!({"num_replicas": 2})));
+        [0, 1].map(|server| cluster.snapshot(server))
+    });
+    cluster.restore(0, &longer[0]);
+    cluster.restore(1, &newer[1]);
+    (0..2).for_each(|server| cluster.restart(server));
+    await_set_aside(&cluster[0], "cluster metadata");
+    assert_eq!(cluster.caller(0).expect("STREAM.NAMES", &Value::Null)["streams"], json!(["NEW", "NEWEST"]));
+}
+
+#[test]
 fn a_stream_that_shrinks_without_a_server_leaves_it_its_other_history() {
     skip_on_peer(ON_PEER);
     let mut cluster = Cluster::start(&[1, 1, 1]);

@@ -130,6 +130,8 @@ pub(super) struct Group {
     led_terms: RangeInclusive<u64>,
     /// The last term whose leader has answered an inquiry, or 0.
     reported_term: u64,
+    /// See [`Groups::date_values`](super::Groups::date_values).
+    values_time: Option<Time>,
     following: Following,
     leading: Option<Box<Leading>>,
     doubt: Option<Box<Doubt>>,
@@ -252,6 +254,7 @@ impl Group {
             leader: None,
             led_terms: 0..=0,
             reported_term: 0,
+            values_time: None,
             following: Following::new(now),
             leading: None,
             doubt: None,
