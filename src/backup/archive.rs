@@ -237,7 +237,7 @@ impl Archive {
         Ok(folders.iter().filter_map(|name| Folder::parse(source, name)).collect())
     }
 
-    /// Oldest first.
+    /// Oldest first, with those that do not [prevail](super::names::prevailing).
     pub(super) async fn points(&self, folder: &Folder) -> Result<Vec<PointName>> {
         let [objects, _] = self.list(&format!("{folder}/{POINTS}")).await?;
         let mut names = Vec::from_iter(objects.iter().filter_map(|name| PointName::parse(name)));

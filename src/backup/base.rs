@@ -101,7 +101,7 @@ impl Base {
             // A replica may have begun again with its group, but the backup does not wait for a read to rule that out.
             return Ok(!matches!(captured.anchor, Ok(Some(anchor)) if Some(anchor.time) > self.point.last_time));
         }
-        let Some(Stamp { seq, time }) = captured.anchor.clone().map_err(Error::Failed)? else { return Ok(true) };
+        let Some(Stamp { seq, time }) = captured.anchor.clone()? else { return Ok(true) };
         if seq == self.live.last() && Some(time) == self.point.last_time {
             return Ok(true);
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use futures_util::{StreamExt as _, stream};
 
 use super::archive::Archive;
-use super::names::{Folder, POINTS, PointKind, PointName, Protocol, Source};
+use super::names::{Folder, POINTS, PointKind, PointName, Protocol, Source, prevailing};
 use super::point::Point;
 use super::{Error, Result};
 use crate::base::clock::Time;
@@ -87,7 +87,7 @@ impl Found {
 
     /// `None` if it was not made yet, or was gone and has left nothing to restore.
     async fn read_once(archive: &Archive, folder: &Folder, at: Time) -> Result<Option<Self>> {
-        let mut names = archive.points(folder).await?;
+        let mut names = prevailing(&archive.points(folder).await?);
         if names.is_empty() && !archive.data_names(folder).await?.is_empty() {
             return Err(Error::Missing(format!("{folder}/{POINTS}")));
         }

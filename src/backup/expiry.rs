@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use super::archive::{ATTEMPT_TIMEOUT, Archive};
-use super::names::{Folder, PointKind, PointName};
+use super::names::{Folder, PointKind, PointName, prevailing};
 use super::{Error, Result};
 use crate::base::clock::Time;
 
@@ -18,7 +18,7 @@ pub(super) fn due(replaced_at: Time, retention_ns: i64) -> Time {
     replaced_at.saturating_add(retention_ns).saturating_add(retention_ns / SLACK_PARTS)
 }
 
-/// When the first of these points is.
+/// When the first of these points is, all of which prevail.
 pub(super) fn next(names: &[PointName], retention_ns: i64) -> Option<Time> {
     names.iter().skip(1).find(|name| name.kind == PointKind::Complete).map(|name| due(name.time, retention_ns))
 }
@@ -27,9 +27,11 @@ pub(super) fn next(names: &[PointName], retention_ns: i64) -> Option<Time> {
 pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention_ns: i64) -> Result<Option<Time>> {
     let names = archive.points(folder).await?;
     let is_old = |name: &PointName| name.kind == PointKind::Complete && name.time <= now - retention_ns;
-    let (expired, kept) = names.split_at(names.iter().rposition(is_old).unwrap_or(0));
+    let first_kept = prevailing(&names).into_iter().rfind(is_old);
+    let (expired, kept) = names.split_at(names.partition_point(|name| Some(*name) < first_kept));
+    let next_due = next(&prevailing(kept), retention_ns);
     if expired.is_empty() {
-        return Ok(next(kept, retention_ns));
+        return Ok(next_due);
     }
     if let Some(needed) = objects_of_roots(archive, folder, kept).await? {
         let names = archive.data_names(folder).await?;
@@ -39,7 +41,7 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
     archive.delete_unfinished(folder, ATTEMPT_TIMEOUT).await;
     // They go last: it is they that make the next leader finish this.
     archive.delete(&Vec::from_iter(expired.iter().map(|name| folder.point(*name)))).await?;
-    Ok(next(kept, retention_ns))
+    Ok(next_due)
 }
 
 /// `None` if one of them is damaged or has another key. Then all objects stay until that has expired too.

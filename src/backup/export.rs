@@ -6,9 +6,10 @@
 //! is its name, its key and its value, likewise.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::names::{Protocol, Source};
 use super::tiering::TierTask;
@@ -16,7 +17,7 @@ use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use crate::storage::log::{Message, StreamId};
-use crate::storage::shared::{Description, Gaps, Identity, Item, Tie};
+use crate::storage::shared::{AssignmentVerdict, Description, Gaps, Identity, Item, Tie};
 use crate::storage::store::Hold;
 use crate::storage::stream::{Live, Stamp, State};
 
@@ -32,12 +33,14 @@ pub(crate) trait Shards: Send + Sync + 'static {
     fn give(&self, shard: usize, task: Task);
 }
 
-pub(crate) type Answer<T> = oneshot::Sender<Result<T, String>>;
+pub(crate) type Answer<T> = oneshot::Sender<Result<T>>;
 
 #[derive(Debug)]
 pub(crate) enum Task {
     /// For the first shard, with the version of [`Existing::Listed`] that is known.
-    Sources(Option<Version>, Answer<Vec<(Source, Existing)>>),
+    Sources(Option<Version>, Answer<Vec<SourceState>>),
+    /// Has it notified once, when a replica of the shard loses its leader. Its stream may be served here next.
+    Watch(Arc<Notify>),
     /// The next page of a shard's streams, behind that place.
     List(Option<Place>, Answer<(Vec<Listed>, Option<Place>)>),
     Capture {
@@ -51,10 +54,10 @@ pub(crate) enum Task {
     },
     /// Which messages it has, and the time of its last number, without a read.
     Live(Place, Answer<(Live, Option<Time>)>),
-    /// Fails unless a majority still follows the leader of that term.
-    Confirm(Place, u64, Answer<()>),
-    /// For the first shard: whether a stream of JetStream is known to belong on this server. Fails if it is known not to.
-    IsAssigned(Identity, Answer<bool>),
+    /// Fails unless a majority still follows the leader of that term, or the stream still has no group. Has the time of the question.
+    Confirm(Place, Option<u64>, Answer<Time>),
+    /// For the first shard, about a stream of JetStream.
+    CheckAssignment(Identity, oneshot::Sender<AssignmentVerdict>),
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
     /// Likewise, they cover all numbers that it has passed over.
@@ -85,6 +88,17 @@ pub(crate) struct AnchorQuery {
 /// Changes whenever a stream of a cluster comes or goes.
 pub(crate) type Version = (u64, usize);
 
+/// One that this server writes to.
+#[derive(Debug)]
+pub(crate) struct SourceState {
+    pub(crate) source: Source,
+    pub(crate) existing: Existing,
+    /// The meta group and its term, if this server knows all streams because it leads that.
+    pub(crate) meta_lead: Option<(Place, u64)>,
+    /// The shards do not list all streams of the store yet.
+    pub(crate) is_starting: bool,
+}
+
 /// What a server knows of the streams that its source has. One server of each knows all.
 #[derive(Debug)]
 pub(crate) enum Existing {
@@ -110,6 +124,8 @@ pub(crate) struct Listed {
     pub(crate) fingerprint: Option<u64>,
     /// No server is known to serve it, as during a start or an election.
     pub(crate) is_unserved: bool,
+    /// The reason is that it has no leader at work.
+    pub(crate) lacks_leader: bool,
     /// That has lasted too long for an election.
     pub(crate) has_lost_quorum: bool,
 }
@@ -119,14 +135,14 @@ pub(crate) struct Listed {
 pub(crate) struct Capture {
     pub(crate) description: Description,
     pub(crate) fingerprint: u64,
-    /// The id of this server, if it has the only replica of a stream of a cluster. It is part of the fingerprint.
+    /// Stands for the servers that vote in a stream of a cluster of JetStream. It is part of the fingerprint.
     pub(crate) holder: Option<u64>,
     pub(crate) state: State,
     pub(crate) live: Live,
     /// The numbers that have left it because their messages were damaged.
     pub(crate) damaged: Vec<RangeInclusive<u64>>,
     /// A message whose time shows whether its number was given again.
-    pub(crate) anchor: Result<Option<Stamp>, String>,
+    pub(crate) anchor: Result<Option<Stamp>>,
     pub(crate) hold: Hold,
 }
 
@@ -161,10 +177,19 @@ pub(crate) enum Rest {
 }
 
 pub(super) async fn ask<T>(shards: &dyn Shards, shard: usize, task: impl FnOnce(Answer<T>) -> Task) -> Result<T> {
+    send(shards, shard, task).await?
+}
+
+/// The same for a task that cannot fail.
+pub(super) async fn send<T>(
+    shards: &dyn Shards,
+    shard: usize,
+    task: impl FnOnce(oneshot::Sender<T>) -> Task,
+) -> Result<T> {
     let (answer, answered) = oneshot::channel();
     shards.give(shard, task(answer));
     match tokio::time::timeout(TIMEOUT, answered).await {
-        Ok(Ok(outcome)) => outcome.map_err(Error::Failed),
+        Ok(Ok(outcome)) => Ok(outcome),
         Ok(Err(_)) => Err(Error::Failed("the store is closed".to_owned())),
         Err(_) => Err(Error::Failed(format!("the store has not answered for {} seconds", TIMEOUT.as_secs()))),
     }

@@ -16,14 +16,15 @@
 //! ```text
 //! jetstream-ID/  streaming-ID/         a source: one cluster, or one store without a cluster. It writes and deletes only here
 //!   NAME-ID/                           one stream, by hashes of its name and of what tells it from others of that name
-//!     points/TIME-PARENT               the stream at that time: see `point`. PARENT is the time of the point that it builds on
-//!     points/TIME-PARENT.partial       the same while messages are still missing. The next point goes on from there
-//!     points/TIME-0.deleted            empty: the stream was gone at that time
+//!     points/TIME-PARENT-RANK          the stream at that time: see `point`. PARENT is the time of the point that it builds on
+//!     points/TIME-PARENT-RANK.partial  the same while messages are still missing. The next point goes on from there
+//!     points/TIME-0-RANK.deleted       empty: the stream was gone at that time
 //!     data/TIME-RANDOM                 messages, or consumers and sessions; uploaded for the point of that time
 //! ```
 //!
-//! Objects never change, and a point is written after all that it names. No conditional write is needed: two leaders of one stream
-//! only make two points with the same parent. [`object`] has the envelope of all objects.
+//! Objects never change, and a point is written after all that it names. No conditional write is needed: if two servers write to one
+//! folder, the ranks tell whose points count ([`confirmation`]). A name leaves out a rank that equals its time. [`object`] has the
+//! envelope of all objects.
 //!
 //! Segments are not copied, since they mix streams, differ between replicas, and are rewritten by cleaning.
 
@@ -63,6 +64,9 @@ pub(crate) enum Error {
     Damaged(String),
     #[error("{0} is encrypted with a key that was not given")]
     Locked(String),
+    /// The stream has another leader by now, has moved, or was deleted.
+    #[error("it is no longer served here")]
+    Gone,
     /// It may succeed later.
     #[error("{0}")]
     Failed(String),

@@ -36,6 +36,8 @@ pub(crate) struct Folder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PointName {
     pub(super) time: Time,
+    /// When its writer was last [confirmed](super::confirmation), by the calendar of the cluster.
+    pub(super) rank: Time,
     /// Zero for none.
     pub(super) parent: Time,
     pub(super) kind: PointKind,
@@ -111,7 +113,8 @@ impl Folder {
     }
 
     pub(super) fn point(&self, name: PointName) -> String {
-        format!("{self}/{POINTS}/{:019}-{}{}", name.time, name.parent, name.kind.suffix())
+        let rank = if name.rank == name.time { String::new() } else { format!("-{}", name.rank) };
+        format!("{self}/{POINTS}/{:019}-{}{rank}{}", name.time, name.parent, name.kind.suffix())
     }
 
     pub(super) fn data(&self, (time, random): (Time, u64)) -> String {
@@ -142,11 +145,63 @@ impl PointKind {
 }
 
 impl PointName {
+    /// One without a parent that follows `last`, whatever the clock of its writer has said.
+    pub(super) fn after(last: Option<Self>, time: Time, confirmed_at: Time, kind: PointKind) -> Self {
+        let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + 1));
+        Self { time: time.max(time_min), rank: confirmed_at.max(rank_min), parent: 0, kind }
+    }
+
     /// The reverse of [`Folder::point`], for the last part of a path.
     pub(super) fn parse(name: &str) -> Option<Self> {
-        let (time, rest) = name.split_once('-')?;
         let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Complete];
-        let (parent, kind) = kinds.into_iter().find_map(|kind| Some((rest.strip_suffix(kind.suffix())?, kind)))?;
-        Some(Self { time: time.parse().ok().filter(|time| *time < Time::MAX / 2)?, parent: parent.parse().ok()?, kind })
+        let (numbers, kind) = kinds.into_iter().find_map(|kind| Some((name.strip_suffix(kind.suffix())?, kind)))?;
+        let number = |text: &str| text.parse().ok().filter(|time| *time < Time::MAX / 2);
+        match numbers.split('-').map(number).collect::<Option<Vec<Time>>>()?[..] {
+            [time, parent] => Some(Self { time, rank: time, parent, kind }),
+            [time, parent, rank] => Some(Self { time, rank, parent, kind }),
+            _ => None,
+        }
+    }
+}
+
+/// Those of a folder's names that count, oldest first like `all`. One is *overruled* if an earlier one has a higher rank.
+pub(super) fn prevailing(all: &[PointName]) -> Vec<PointName> {
+    let mut highest = 0;
+    let prevails = |name: &PointName| {
+        highest = name.rank.max(highest);
+        name.rank == highest
+    };
+    all.iter().copied().filter(prevails).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PointKind::{Complete, Deleted, Partial};
+    use super::*;
+
+    #[test]
+    fn the_names_of_points_are_fixed() {
+        let folder = Folder::new(&Source::new(Protocol::JetStream, &[1; 8]), "A", "S", 1);
+        for (text, rank, kind) in [
+            ("0000000000000000020-10", 20, Complete),
+            ("0000000000000000020-10-15", 15, Complete),
+            ("0000000000000000020-10-25.partial", 25, Partial),
+            ("0000000000000000020-10.deleted", 20, Deleted),
+        ] {
+            let name = PointName { time: 20, rank, parent: 10, kind };
+            assert_eq!(PointName::parse(text), Some(name));
+            assert_eq!(folder.point(name), format!("{folder}/points/{text}"));
+        }
+        assert_eq!(["20", "20-10-", "20-10-15-5", "20-10.other"].map(PointName::parse), [None; 4]);
+    }
+
+    #[test]
+    fn a_server_that_is_cut_off_counts_until_another_has_written() {
+        let name = |(time, rank, kind)| PointName { time, rank, parent: 0, kind };
+        for kind in [Complete, Partial, Deleted] {
+            let all = [(10, 11, Complete), (20, 11, Complete), (25, 26, kind), (30, 11, Complete), (40, 26, Complete)];
+            let times = prevailing(&all.map(name)).into_iter().map(|name| name.time);
+            assert_eq!(Vec::from_iter(times), [10, 20, 25, 40]);
+        }
     }
 }

@@ -69,6 +69,9 @@ pub(crate) struct Point {
     /// See [`Capture::holder`](super::export::Capture::holder).
     #[prost(uint64, optional, tag = 17)]
     pub(super) holder: Option<u64>,
+    /// See [`super::confirmation`].
+    #[prost(bool, tag = 18)]
+    pub(super) is_unconfirmed: bool,
 }
 
 /// One in the folder `data`.

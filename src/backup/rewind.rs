@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use super::Result;
 use super::archive::Archive;
 use super::catalog::{Found, REQUESTS_MAX, read_point};
-use super::names::PointKind;
+use super::names::{PointKind, prevailing};
 use super::point::Point;
 use crate::base::clock::Time;
 use crate::storage::stream::Live;
@@ -33,7 +33,7 @@ pub(crate) async fn rewind(
     before: Time,
     is_wanted: impl Fn(&Point) -> bool,
 ) -> Result<Option<Rewound>> {
-    let mut names = archive.points(&found.folder).await?;
+    let mut names = prevailing(&archive.points(&found.folder).await?);
     // Before a loss, the same numbers stand for other messages.
     let is_of_history = |time| found.point.before_loss.is_none_or(|lost| lost < time) && time < before;
     names.retain(|name| name.kind == PointKind::Complete && is_of_history(name.time));

@@ -2,11 +2,13 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::export::{Existing, Listed, Task, ask};
+use super::export::{Listed, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
@@ -19,6 +21,8 @@ const STEPS_MAX: usize = 32;
 const RETRIES_MAX: usize = STEPS_MAX / 2;
 /// After a failure, the next listing comes no later.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The same after a change of leader. Many that follow each other share a listing.
+const ELECTION_INTERVAL: Duration = Duration::from_secs(1);
 /// So many steps merge no chunks after one that might have, and has failed. An old message that the store cannot read now must not
 /// keep the new ones out. It is a count, since each of those points is longer than the last.
 const MERGE_PAUSE_STEPS: u32 = 64;
@@ -41,8 +45,10 @@ pub(super) struct Scheduler<'a> {
     listed_at: Instant,
     /// That of the round before. A stream that has come here since may have missed the last one.
     listed_before: Instant,
-    /// A stream that comes to be served here may have missed the last listing.
-    awaits_stream: bool,
+    /// A shard tells that a replica has lost its leader, who may have left its point unfinished.
+    leader_lost: Arc<Notify>,
+    /// While a stream with a replica here is electing a leader: the archive has all of it from before.
+    electing_since: Option<Instant>,
     listing_failure: Option<String>,
     /// Names a stream with a replica here that has had no leader for a while.
     quorum_failure: Option<String>,
@@ -65,6 +71,8 @@ struct Tracked {
     is_stale: bool,
     /// It is in the queue, or has a step.
     is_busy: bool,
+    /// Its last step has found it gone. That is a failure only if it happens again in one term.
+    was_gone: bool,
     failure: Option<String>,
     /// What is left of [`MERGE_PAUSE_STEPS`].
     merge_pause: u32,
@@ -122,7 +130,8 @@ impl<'a> Scheduler<'a> {
             sweeps,
             listed_at,
             listed_before: listed_at,
-            awaits_stream: false,
+            leader_lost: Arc::default(),
+            electing_since: None,
             listing_failure: None,
             quorum_failure: None,
             reported_at,
@@ -134,24 +143,25 @@ impl<'a> Scheduler<'a> {
     pub(super) async fn run(mut self, interval: Duration) {
         let (mut round_at, mut next_listing) = (Instant::now(), Instant::now());
         loop {
-            let must_retry = tokio::select! {
+            let relist_in = tokio::select! {
                 () = tokio::time::sleep_until(next_listing.into()) => {
                     let is_due = round_at <= Instant::now();
                     round_at = if is_due { next_round(interval) } else { round_at };
                     next_listing = round_at;
                     let listed = self.list(is_due || self.listing_failure.is_some() || self.context.is_doubted.get()).await;
-                    self.listing_failure = listed.err().map(|error| self.shared.note_failure(error.to_string()));
-                    self.listing_failure.is_some() || self.awaits_stream
+                    self.listing_failure = listed.as_ref().err().map(|error| self.shared.note_failure(error.to_string()));
+                    listed.unwrap_or(Some(RETRY_INTERVAL))
                 }
                 () = self.shared.requested.notified() => {
                     [round_at, next_listing, self.next_audit] = [Instant::now(); 3];
-                    false
+                    None
                 }
+                () = self.leader_lost.notified() => Some(ELECTION_INTERVAL),
                 Some(step) = self.steps.join_next() => self.end_step(step.expect("no step is aborted")),
-                has_failed = self.sweeps.end_next(self.shared) => has_failed,
+                has_failed = self.sweeps.end_next(self.shared) => has_failed.then_some(RETRY_INTERVAL),
             };
-            if must_retry {
-                next_listing = next_listing.min(Instant::now() + RETRY_INTERVAL);
+            if let Some(delay) = relist_in {
+                next_listing = next_listing.min(Instant::now() + delay);
             }
             while self.steps.len() < STEPS_MAX
                 && let Some(folder) = self.next_in_turn()
@@ -164,8 +174,9 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// Between two rounds it is only for what has failed or was not served, and the changes of other streams wait.
-    async fn list(&mut self, is_round: bool) -> Result<()> {
+    /// Between two rounds it is only for what has failed or was not served, and the changes of other streams wait. Returns how soon
+    /// another listing is needed for a stream that may come to be served here.
+    async fn list(&mut self, is_round: bool) -> Result<Option<Duration>> {
         let begun = Instant::now();
         if self.context.is_doubted.get() || self.next_audit <= begun {
             self.audit().await?;
@@ -174,16 +185,16 @@ impl<'a> Scheduler<'a> {
         let full_requests = self.shared.full_requests();
         let sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
         let mut all = Vec::new();
-        // The followers of a leader that has just failed do not know it yet.
-        self.awaits_stream = is_round && sources.iter().any(|(_, existing)| !matches!(existing, Existing::Here));
+        let mut awaits_stream = sources.iter().any(|state| state.is_starting);
         for shard in 0..shards.count() {
+            shards.give(shard, Task::Watch(self.leader_lost.clone()));
             let mut next = Some(None);
             while let Some(after) = next {
                 let (page, more) = ask(shards, shard, |answer| Task::List(after, answer)).await?;
                 for listed in page {
-                    let source = sources.iter().find(|(it, _)| it.protocol == listed.protocol);
-                    self.awaits_stream |= listed.is_unserved || source.is_none();
-                    let Some((source, _)) = source else { continue };
+                    let source = sources.iter().map(|state| &state.source).find(|it| it.protocol == listed.protocol);
+                    awaits_stream |= listed.is_unserved || source.is_none();
+                    let Some(source) = source else { continue };
                     let identity = &listed.identity;
                     all.push((Folder::new(source, &identity.account, &identity.name, identity.id), shard, listed));
                 }
@@ -196,9 +207,11 @@ impl<'a> Scheduler<'a> {
         if is_round {
             self.listed_before = std::mem::replace(&mut self.listed_at, begun);
         }
+        let is_electing = all.iter().any(|(.., listed)| listed.lacks_leader && !listed.has_lost_quorum);
+        self.electing_since = is_electing.then(|| self.electing_since.unwrap_or(self.listed_before));
         self.take_streams(all, full_requests > 0);
         self.shared.take_full_requests(full_requests);
-        Ok(())
+        Ok(is_electing.then_some(ELECTION_INTERVAL).or(awaits_stream.then_some(RETRY_INTERVAL)))
     }
 
     /// Has all streams compared with the archive again if that was emptied, set back or exchanged.
@@ -249,6 +262,7 @@ impl<'a> Scheduler<'a> {
                     chain: None,
                     is_stale: false,
                     is_busy: false,
+                    was_gone: false,
                     failure: None,
                     merge_pause: 0,
                 },
@@ -275,6 +289,7 @@ impl<'a> Scheduler<'a> {
         let is_stale = std::mem::take(&mut tracked.is_stale);
         let chain = tracked.chain.take().filter(|_| !is_stale).unwrap_or_default();
         tracked.saved.take_if(|_| is_stale);
+        tracked.was_gone &= !is_stale;
         let (context, stream) = (self.context.clone(), tracked.stream.clone());
         let order = Order {
             listed: tracked.is_behind(self.listed_at).then_some(tracked.fingerprint),
@@ -289,26 +304,32 @@ impl<'a> Scheduler<'a> {
         });
     }
 
-    /// Returns whether it has failed.
-    fn end_step(&mut self, (folder, outcome): (Folder, Outcome)) -> bool {
+    /// Returns how soon a listing is needed, if it has not succeeded.
+    fn end_step(&mut self, (folder, outcome): (Folder, Outcome)) -> Option<Duration> {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
         self.retries -= usize::from(tracked.failure.is_some());
         tracked.wants_full &= !outcome.was_full;
         tracked.saved = outcome.chain.fingerprint();
         (tracked.chain, tracked.covered) = (Some(outcome.chain), outcome.covered.unwrap_or(tracked.covered));
         tracked.compare(self.listed_at);
+        let is_gone = outcome.failure == Some(Error::Gone);
+        if !std::mem::replace(&mut tracked.was_gone, is_gone) && is_gone && !outcome.was_full {
+            (tracked.is_busy, tracked.failure) = (false, None);
+            return Some(ELECTION_INTERVAL);
+        }
         let failure = outcome.failure.map(|error| format!("{}: {error}", describe(&tracked.stream.identity)));
         let new_pause = if failure.is_some() { MERGE_PAUSE_STEPS } else { 0 };
         tracked.merge_pause = tracked.merge_pause.checked_sub(1).unwrap_or(new_pause);
         tracked.failure = failure.map(|text| self.shared.note_failure(text));
         tracked.is_busy = tracked.failure.is_none() && tracked.is_behind(self.listed_at);
         self.queue.extend(tracked.is_busy.then_some(folder));
-        tracked.failure.is_some()
+        tracked.failure.is_some().then_some(RETRY_INTERVAL)
     }
 
     fn report(&mut self) {
         let behind = || self.streams.values().filter(|tracked| tracked.is_behind(self.listed_at));
-        let covered = behind().map(|tracked| tracked.covered).min().unwrap_or(self.listed_at);
+        let covered =
+            behind().map(|tracked| tracked.covered).chain(self.electing_since).min().unwrap_or(self.listed_at);
         let of_streams = self.streams.values().map(|tracked| &tracked.failure);
         let failure = [&self.listing_failure, &self.quorum_failure]
             .into_iter()

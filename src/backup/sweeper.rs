@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::archive::Archive;
-use super::names::{Folder, PointKind, PointName, Source};
+use super::export::{Place, Task, ask};
+use super::names::{Folder, PointKind, PointName, Source, prevailing};
+use super::writer::Context;
 use super::{Result, now};
 use crate::base::clock::Time;
 
@@ -26,14 +28,15 @@ pub(super) struct Sweeper {
 }
 
 impl Sweeper {
-    /// Makes no request unless `existing` has lately been replaced, or a folder expires.
+    /// Makes no request unless `existing` has lately been replaced, or a folder expires. That is known by `meta_lead`.
     pub(super) async fn run(
         &mut self,
-        archive: &Archive,
+        context: &Context,
         source: &Source,
         existing: &Rc<HashSet<Folder>>,
-        retention_ns: i64,
+        meta_lead: Option<(Place, u64)>,
     ) -> Result<()> {
+        let archive = &context.archive;
         if !self.existed.as_ref().is_some_and(|existed| Rc::ptr_eq(existed, existing)) {
             self.listings_due = LISTINGS;
         }
@@ -49,7 +52,7 @@ impl Sweeper {
         self.suspects.retain(|folder| !existing.contains(folder));
         self.existed = Some(existing.clone());
         for folder in certain.into_iter().filter(|folder| !existing.contains(folder)) {
-            let mark = mark(archive, &folder).await?;
+            let mark = mark(context, &folder, meta_lead).await?;
             self.suspects.remove(&folder);
             self.gone.insert(folder, mark);
         }
@@ -58,11 +61,11 @@ impl Sweeper {
             archive.delete(&[folder.point(*mark)]).await?;
             self.gone.remove(&folder.clone());
         }
-        let cutoff: Time = now() - retention_ns;
+        let cutoff: Time = now() - context.retention_ns;
         for folder in Vec::from_iter(self.gone.iter().filter(|(_, mark)| mark.time <= cutoff).map(|(it, _)| it.clone()))
         {
             // A last point may have come behind the mark, and has its own time to stay.
-            let mark = mark(archive, &folder).await?;
+            let mark = mark(context, &folder, meta_lead).await?;
             if mark.time <= cutoff {
                 delete(archive, &folder, mark).await?;
                 self.gone.remove(&folder);
@@ -75,19 +78,22 @@ impl Sweeper {
 }
 
 /// Makes sure that the last point of a folder is a mark, and returns that.
-async fn mark(archive: &Archive, folder: &Folder) -> Result<PointName> {
-    let mut written = None;
-    // A server that is cut off may write a later point until it sees the mark.
-    loop {
-        let last = archive.points(folder).await?.pop().max(written);
-        if let Some(mark) = last.filter(|name| name.kind == PointKind::Deleted) {
-            return Ok(mark);
-        }
-        let time = now().max(last.map_or(0, |name| name.time + 1));
-        let mark = *written.insert(PointName { time, parent: 0, kind: PointKind::Deleted });
-        archive.create_folder(folder).await?;
-        archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
+async fn mark(context: &Context, folder: &Folder, meta_lead: Option<(Place, u64)>) -> Result<PointName> {
+    let archive = &context.archive;
+    let last = prevailing(&archive.points(folder).await?).pop();
+    let time = now();
+    // A meta leader that has been replaced does not know the latest streams.
+    let confirmed_at = match meta_lead {
+        Some((place, term)) => ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await?,
+        None => time,
+    };
+    if let Some(mark) = last.filter(|name| name.kind == PointKind::Deleted) {
+        return Ok(mark);
     }
+    let mark = PointName::after(last, time, confirmed_at, PointKind::Deleted);
+    archive.create_folder(folder).await?;
+    archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
+    Ok(mark)
 }
 
 /// No point is ever without its objects, and the mark goes last.

@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use tokio::task::JoinSet;
 
-use super::Result;
-use super::export::{Existing, Version};
+use super::export::{Existing, SourceState, Version};
 use super::names::{Folder, Source};
 use super::sweeper::Sweeper;
 use super::thread::Shared;
 use super::writer::Context;
+use super::{Error, Result};
 
 #[derive(Default)]
 pub(super) struct Sweeps {
@@ -35,9 +35,9 @@ impl Sweeps {
     }
 
     /// `here` are the folders of the streams that the shards have.
-    pub(super) fn begin(&mut self, context: &Rc<Context>, sources: Vec<(Source, Existing)>, here: &[&Folder]) {
+    pub(super) fn begin(&mut self, context: &Rc<Context>, sources: Vec<SourceState>, here: &[&Folder]) {
         let (mut former, version) = (std::mem::take(&mut self.inventories), self.version.take());
-        for (source, existing) in sources {
+        for SourceState { source, existing, meta_lead, .. } in sources {
             let mut inventory = former.remove(&source).unwrap_or_default();
             match existing {
                 Existing::Unknown => {
@@ -62,7 +62,7 @@ impl Sweeps {
                 let (context, source, existing) = (context.clone(), source.clone(), inventory.existing.clone());
                 let mut sweeper = inventory.sweeper.take().unwrap_or_default();
                 self.under_way.spawn_local(async move {
-                    let outcome = sweeper.run(&context.archive, &source, &existing, context.retention_ns).await;
+                    let outcome = sweeper.run(&context, &source, &existing, meta_lead).await;
                     (source, sweeper, outcome)
                 });
             }
@@ -76,7 +76,9 @@ impl Sweeps {
         let (source, sweeper, outcome) = ended.expect("no sweep is aborted");
         let Some(inventory) = self.inventories.get_mut(&source) else { return false };
         (inventory.sweeper, inventory.is_busy) = (Some(sweeper), false);
-        inventory.failure = outcome.err().map(|error| shared.note_failure(error.to_string()));
+        // The next meta leader takes the work over.
+        let error = outcome.err().filter(|error| *error != Error::Gone);
+        inventory.failure = error.map(|error| shared.note_failure(error.to_string()));
         inventory.failure.is_some()
     }
 

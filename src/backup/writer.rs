@@ -17,9 +17,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
 use super::base::Base;
-use super::confirmation::{Line, check_takeover, confirm, withdraw_if_contested};
+use super::confirmation::confirm;
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
-use super::names::{Folder, PointKind, PointName};
+use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
 use super::uploads::{Added, Uploads};
 use super::{Error, Result, expiry, now};
@@ -60,14 +60,12 @@ pub(super) struct Stream {
 /// Where the backup of a stream stands.
 #[derive(Default)]
 pub(super) struct Chain {
-    /// Not after a failed write, which may have had its effect.
+    /// Not after a failed write, which may have had its effect, nor behind an unconfirmed point, which may be overruled.
     pub(super) is_loaded: bool,
-    /// The last name among its points.
+    /// The last name that prevails among its points.
     newest: Option<PointName>,
     /// The time of the last complete one.
     complete_at: Option<Time>,
-    /// See [`Line::since`].
-    line_since: Option<Time>,
     base: Option<Base>,
     /// Then the base only tells whether the stream has lost changes.
     has_former_key: bool,
@@ -129,10 +127,11 @@ impl Context {
 impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
     pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
-        let names = context.archive.points(&stream.folder).await?;
+        let all = context.archive.points(&stream.folder).await?;
+        let names = prevailing(&all);
         let last = names.iter().copied().rfind(|name| name.kind != PointKind::Deleted);
         if let Some(base) = self.base.take_if(|base| Some(base.name) != last) {
-            context.is_doubted.set(context.is_doubted.get() || !names.contains(&base.name));
+            context.is_doubted.set(context.is_doubted.get() || !all.contains(&base.name));
         }
         // Its missing objects may have been put back.
         self.base.take_if(|base| !base.is_whole);
@@ -187,8 +186,13 @@ impl Chain {
         Ok(())
     }
 
-    /// That of the stream as the archive has it.
+    /// A stream that is listed with it needs no step.
     pub(super) fn fingerprint(&self) -> Option<u64> {
+        self.archived_fingerprint().filter(|_| self.base.as_ref().is_some_and(|base| !base.point.is_unconfirmed))
+    }
+
+    /// That of the stream as the archive has it.
+    fn archived_fingerprint(&self) -> Option<u64> {
         let is_current = |base: &&Base| Some(base.name) == self.newest && !self.has_former_key && !self.wants_full;
         self.base.as_ref().filter(|base| self.is_loaded && is_current(base)).and_then(Base::fingerprint)
     }
@@ -231,12 +235,20 @@ impl Chain {
         {
             self.load(context, stream).await?;
         }
-        let (begun, former_holder) = (Instant::now(), self.base.as_ref().map(|base| base.point.holder));
+        let begun = Instant::now();
         let Draft { capture, time, last_gap, kept, has_lost } = self.draft(context, stream, may_merge).await?;
         let Capture { description, fingerprint, state, live, hold, holder, .. } = capture;
-        let own = self.base.as_ref().filter(|base| base.point.holder == holder);
-        let line = own.map(|base| Line { since: *self.line_since.get_or_insert(base.name.time), last: base.name });
-        let unconfirmed = confirm(context, stream, line).await?;
+        let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
+        let own = own.map(|base| base.name);
+        let confirmed_at = confirm(context, stream, own.is_some()).await?;
+        let mut name = PointName::after(self.newest, time, confirmed_at.unwrap_or(0), PointKind::Partial);
+        if let Some(parent) = own.filter(|_| confirmed_at.is_none()) {
+            let is_unchanged = self.archived_fingerprint() == Some(fingerprint);
+            (name.rank, self.is_loaded) = (parent.rank, false);
+            if is_unchanged {
+                return Ok(Written { covered: Some(begun), failure: None });
+            }
+        }
         if let Some(time) = self.complete_at.filter(|_| has_lost) {
             tracing::warn!(
                 "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
@@ -246,7 +258,7 @@ impl Chain {
             self.before_loss = Some(time);
         }
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
-        let time = time.max(self.newest.map_or(0, |name| name.time + 1));
+        let time = name.time;
         let mut point = Point {
             account: stream.identity.account.clone(),
             name: stream.identity.name.clone(),
@@ -265,6 +277,7 @@ impl Chain {
             last_gap,
             rewrite_from: None,
             holder,
+            is_unconfirmed: confirmed_at.is_none(),
         };
         // A partial point is replaced by its child.
         let mut partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);
@@ -273,8 +286,8 @@ impl Chain {
             archive.create_folder(folder).await?;
         }
         if self.newest.is_none() && (live.messages() > 0 || items.peek().is_some()) {
-            let name = *partial.insert(PointName { time: time - 1, parent: 0, kind: PointKind::Partial });
-            archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
+            let empty = *partial.insert(PointName { time: time - 1, ..name });
+            archive.put(&folder.source, &folder.point(empty), point.encode_to_vec()).await?;
         }
 
         let mut uploads = Uploads::new(context, stream, time);
@@ -286,17 +299,9 @@ impl Chain {
             }
         };
 
-        let parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
-        let name = PointName { time, parent, kind: if is_complete { PointKind::Complete } else { PointKind::Partial } };
+        name.parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
+        name.kind = if is_complete { PointKind::Complete } else { PointKind::Partial };
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
-        if let Some(line) = unconfirmed {
-            withdraw_if_contested(context, folder, Line { last: name, ..line }, partial).await?;
-        } else {
-            self.line_since = Some(time);
-            if self.newest.is_some() && former_holder != Some(holder) {
-                check_takeover(context, folder, name).await?;
-            }
-        }
         if is_complete {
             let samples = self.base.iter().map(|base| folder.point(base.name)).chain(point.samples(folder));
             let missing = archive.find_missing(samples.collect()).await?;
@@ -391,6 +396,7 @@ impl Chain {
                     return Ok(Draft { capture, time, last_gap: gaps.last_id(), kept, has_lost });
                 }
                 Ok(_) => {}
+                Err(Error::Gone) => return Err(Error::Gone),
                 Err(error @ Error::Failed(_)) if !self.wants_full && !self.has_former_key => return Err(error),
                 Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity)),
             }

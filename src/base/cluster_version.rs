@@ -33,6 +33,8 @@ impl ClusterVersion {
     pub(crate) const QUEUES: Self = Self(2);
     /// Entries and transfers name objects of an archive.
     pub(crate) const TIERS: Self = Self(2);
+    /// The meta leader confirms that a stream is on the server that backs it up.
+    pub(crate) const ASSIGNMENT_CHECKS: Self = Self(2);
     pub(crate) const LATEST: Self = Self::DEFINITIONS;
 
     /// The one that this server tells the others.

@@ -1,5 +1,6 @@
 //! Three servers that write to one archive.
 
+use std::fs;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
@@ -8,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{Archive, back_up, try_back_up};
 use crate::cluster::network::{Flow, Network};
-use crate::support::cluster::{Caller, Cluster, ELECTION};
+use crate::support::cluster::{Caller, Cluster, ELECTION, copy_contents};
 use crate::support::{run_within, wait_until};
 
 /// Checks that the text of each message is its number, and returns how many there are.
@@ -215,6 +216,91 @@ fn an_old_volume_that_starts_alone_builds_on_no_point_of_the_server_that_has_its
     assert_eq!(cluster.caller(0).store("S", "stale"), 2);
     wait_until("it gives up", ELECTION, || cluster[0].stderr().contains("'A > S': no meta leader confirms"));
     assert_eq!(archive.list()[0]["messages"], 1);
+}
+
+/// The server that is cut off writes to a copy of the archive, whose objects land in the original at the end.
+#[test]
+fn late_points_of_a_server_that_is_cut_off_undo_neither_a_move_nor_a_deletion() {
+    let [archive, copy] = [(); 2].map(|()| Archive::directory());
+    let mut cluster = start_tagged(&archive);
+    let streams = |archive: &Archive| {
+        Vec::from_iter(archive.list().iter().map(|it| json!([it["stream"], it["messages"], it["deleted"]])))
+    };
+    for name in ["DELETED", "MOVED"] {
+        cluster.caller(0).expect(&format!("STREAM.CREATE.{name}"), &placed_on(name, 0));
+        cluster.caller(0).store(name, "1");
+    }
+    back_up(&cluster[0]);
+    let snapshot = cluster.snapshot(0);
+    copy_contents(archive.dir.path(), copy.dir.path());
+    cluster.restart(0);
+    cluster.await_healthy();
+    cluster.caller(1).expect("STREAM.DELETE.DELETED", &Value::Null);
+    cluster.caller(1).expect("STREAM.UPDATE.MOVED", &placed_on("MOVED", 1));
+    wait_until("it has moved", ELECTION, || cluster[0].get_json("/jsz")["streams"] == 0);
+    (2..=3).for_each(|seq| _ = cluster.caller(1).store("MOVED", &seq.to_string()));
+    let expected = [json!(["DELETED", 1, true]), json!(["MOVED", 3, false])];
+    wait_until("the archive has both changes", ELECTION, || streams(&archive) == expected);
+
+    (1..3).for_each(|server| cluster.kill(server));
+    cluster.restore(0, &snapshot);
+    cluster.settings(0).top = cluster.settings(0).top.replace(&archive.url, &copy.url);
+    cluster.restart(0);
+    ["DELETED", "MOVED"].into_iter().for_each(|name| assert_eq!(cluster.caller(0).store(name, "stale"), 2));
+    wait_until("it has written them", ELECTION, || streams(&copy).iter().all(|stream| stream[1] == 2));
+    cluster.kill(0);
+    copy_contents(copy.dir.path(), archive.dir.path());
+    assert_eq!(streams(&archive), expected);
+    archive.run("backup verify", 0);
+}
+
+#[test]
+fn a_leader_that_is_elected_without_a_meta_leader_goes_on_behind_a_late_point_of_the_former_one() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 5], |number, settings| {
+        let tag = if number < 3 { "near" } else { "far" };
+        settings.top += &format!("\nserver_tags: [{tag}]{}", archive.block("interval: 100ms"));
+    });
+    let config = json!({"name": "S", "num_replicas": 3, "placement": {"tags": ["near"]}});
+    cluster.caller(0).expect("STREAM.CREATE.S", &config);
+    cluster.make_leader("S", 0);
+    let await_count = |count: u64| {
+        wait_until("it is listed", ELECTION, || archive.list().first().is_some_and(|it| it["messages"] == count));
+    };
+    for seq in 1..=2 {
+        cluster.caller(0).store("S", &seq.to_string());
+        await_count(seq);
+    }
+    cluster.await_current("S");
+    (1..3).for_each(|server| cluster.pause(server));
+    [0, 3, 4].into_iter().for_each(|server| cluster.kill(server));
+    let late = archive.objects("points").pop().expect("it is listed");
+    let content = fs::read(&late).unwrap();
+    fs::remove_file(&late).unwrap();
+    (1..3).for_each(|server| cluster.resume(server));
+    assert_eq!(cluster.caller(1).store("S", "3"), 3);
+    await_count(3);
+
+    fs::write(late, content).unwrap();
+    await_count(3);
+    let unconfirmed = archive.objects("points");
+    (3..5).for_each(|server| cluster.restart(server));
+    wait_until("a confirmed point follows", ELECTION, || archive.objects("points").len() > unconfirmed.len());
+    await_count(3);
+    archive.run("backup verify", 0);
+}
+
+#[test]
+fn a_new_leader_does_not_wait_for_the_interval_with_what_the_former_one_has_left() {
+    let archive = Archive::directory();
+    let cluster = Cluster::start_with(&[1, 2, 1], |number, settings| {
+        settings.top += &if number == 1 { archive.block("") } else { String::new() };
+    });
+    cluster.caller(0).expect("STREAM.CREATE.S", &json!({"name": "S", "num_replicas": 3}));
+    cluster.make_leader("S", 0);
+    cluster.caller(0).store("S", "1");
+    cluster.make_leader("S", 1);
+    wait_until("it is written", ELECTION, || archive.list().first().is_some_and(|it| it["messages"] == 1));
 }
 
 /// Until `M` has come to the third message of its origin, and has so many.

@@ -70,7 +70,7 @@ impl Snapshot {
     }
 }
 
-fn copy_contents(from: &Path, to: &Path) {
+pub(crate) fn copy_contents(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-aT").args([from, to]).status().expect("cp should start").success());
 }
 

@@ -43,7 +43,8 @@ pub(super) async fn collect(archive: &Archive, objects: &Objects, retention_ns: 
         }
     }
     if !content.is_empty() {
-        let path = vault.folder.point(PointName { time: now(), parent: 0, kind: PointKind::Complete });
+        let time = now();
+        let path = vault.folder.point(PointName { time, rank: time, parent: 0, kind: PointKind::Complete });
         archive.put_sealed(&path, object::seal(&path, &content, Some(&vault.key))?).await?;
     }
     archive.delete_unfinished(&vault.folder, ATTEMPT_TIMEOUT).await;

@@ -6,7 +6,7 @@
 //!   NAME-ID/                                 one stream. It keeps its first folder, whatever becomes of its source
 //!     data/REVISION-RANDOM                   messages: see `objects`
 //!     points/TIME-0                          names the objects that were garbage at that time: see `garbage`
-//!     points/TIME-0.deleted                  empty: the stream was gone at that time
+//!     points/TIME-0-RANK.deleted             empty: the stream was gone at that time
 //! ```
 
 mod anchor;

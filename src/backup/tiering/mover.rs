@@ -123,7 +123,7 @@ impl Mover<'_> {
     async fn survey(&mut self) -> Result<()> {
         let shards = &*self.context.shards;
         let mut sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
-        sources.iter_mut().for_each(|(source, _)| source.is_of_tiers = true);
+        sources.iter_mut().for_each(|state| state.source.is_of_tiers = true);
         let (mut all, mut here) = (Vec::new(), Vec::new());
         for shard in 0..shards.count() {
             let mut next = Some(None);
@@ -131,7 +131,7 @@ impl Mover<'_> {
                 let task = |answer| Task::Tier(TierTask::Survey(after, self.policies.clone(), answer));
                 let (page, more) = ask(shards, shard, task).await?;
                 for surveyed in page {
-                    let folder = first_folder(sources.iter().map(|(source, _)| source), &surveyed);
+                    let folder = first_folder(sources.iter().map(|state| &state.source), &surveyed);
                     here.extend(surveyed.folder.as_deref().and_then(Folder::of_tier).or_else(|| folder.clone()));
                     all.push((shard, surveyed, folder));
                 }

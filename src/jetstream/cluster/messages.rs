@@ -20,6 +20,7 @@ use crate::jetstream::legacy::Legacy;
 use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::{FRAME_BYTES_MAX, Outbox, RequestPath};
 use crate::storage::replication::History;
+use crate::storage::shared::{AssignmentVerdict, Identity};
 
 /// The first byte of a frame: this, which is above those of replication, and the two flags.
 const KIND: u8 = 64;
@@ -93,6 +94,10 @@ pub(super) enum Message {
     Definitions(definitions::Request),
     /// Back to who has sent that.
     DefinitionsReply(definitions::Reply),
+    /// To the meta leader: see [`super::assignment_checks`].
+    CheckAssignment { ticket: u64, stream: Identity },
+    /// Back to who has sent that.
+    AssignmentChecked { ticket: u64, verdict: AssignmentVerdict },
 }
 
 /// What a server says of itself.

@@ -20,6 +20,7 @@
 //! | `confirmation.rs`, `calendar.rs` | how far it believes its own store, and its own clock |
 //! | `membership.rs`, `alternates.rs`, `deleted_copies.rs` | what all shards know of the cluster |
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
+//! | `assignment_checks.rs` | how the backup makes sure that a stream is still on this server |
 //! | `definitions.rs` | what that keeps of the consumers of streams in memory |
 //! | `leader.rs`, `placement.rs`, `pending_requests.rs` | the meta leader: it records, places, and waits for streams' leaders |
 //! | `reservations.rs` | when the name and the subjects that a stream has given up are free |
@@ -38,6 +39,7 @@
 
 mod alternates;
 mod assignment;
+mod assignment_checks;
 mod balance;
 mod bridge;
 mod bridge_queues;
@@ -82,9 +84,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
+use self::assignment_checks::AssignmentChecks;
 use self::balance::Balance;
 use self::bridge::BridgedAnswer;
 pub(super) use self::bridge::bridge_answer;
@@ -139,7 +143,7 @@ use crate::shard;
 use crate::shard::service::{Admission, Interest, Outbox, RequestPath, Roster, ShardControl, Source};
 use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
-use crate::storage::shared::{Identity, MetaReplica, Places, SharedLog};
+use crate::storage::shared::{AssignmentVerdict, Identity, MetaReplica, Places, SharedLog};
 use crate::wire::mqtt;
 
 /// Of the cluster's subscriptions.
@@ -285,6 +289,7 @@ pub(super) struct Cluster {
     pending_requests: PendingRequests,
     replicas: Replicas,
     definitions: definitions::Requests,
+    assignment_checks: AssignmentChecks,
     succession: Succession,
     balance: Balance,
     handovers: Handovers,
@@ -376,6 +381,7 @@ impl Cluster {
             // A server that is outside offers what it has when it enters.
             replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }, found, trust),
             definitions: definitions::Requests::default(),
+            assignment_checks: AssignmentChecks::default(),
             succession,
             balance: Balance::default(),
             handovers: Handovers::default(),
@@ -388,22 +394,25 @@ impl Cluster {
         &self.membership
     }
 
-    /// Its id; and its streams, if this server leads it.
-    pub(super) fn inventory(&self, now: &Clock, log: &SharedLog) -> Option<(u32, Option<Inventory<'_>>)> {
+    /// See [`JetStream::cluster_for_backup`](super::JetStream::cluster_for_backup).
+    pub(super) fn inventory(&self, now: &Clock, log: &SharedLog) -> Option<(u32, Option<(StreamId, Inventory<'_>)>)> {
         let knows_all = self.leader.is_some()
             && !self.succession.is_open(&self.directory, &self.peers)
-            && self.is_in_touch(now, log);
-        Some((self.peers.cluster?, knows_all.then(|| self.directory.inventory())))
+            && self.is_current(now, log);
+        Some((self.peers.cluster?, self.meta.id().filter(|_| knows_all).map(|of| (of, self.directory.inventory()))))
     }
 
-    /// See [`JetStream::is_assigned`](super::JetStream::is_assigned).
-    pub(super) fn is_assigned(&self, now: &Clock, log: &SharedLog, stream: &Identity) -> Option<bool> {
-        let assignment = self.directory.find(&stream.account, &stream.name).filter(|it| it.number == stream.id);
-        self.is_in_touch(now, log).then(|| assignment.is_some_and(|it| it.servers.contains(&self.peers.me)))
+    pub(super) fn awaits_assignments(&self) -> bool {
+        let is_decided = matches!(self.replicas.confirmation, Confirmation::Received | Confirmation::TimedOut);
+        !is_decided || !self.replicas.missing.is_empty()
     }
 
-    fn is_in_touch(&self, now: &Clock, log: &SharedLog) -> bool {
-        self.is_current(now, log) && !log.groups.is_held_up(now)
+    pub(super) fn check_assignment(&mut self, stream: Identity, answer: oneshot::Sender<AssignmentVerdict>) {
+        if self.is_active {
+            self.assignment_checks.add(stream, answer);
+        } else {
+            let _ = answer.send(AssignmentVerdict::Unknown);
+        }
     }
 
     /// At the start, and after each reload.
@@ -645,6 +654,10 @@ impl Cluster {
                 self.if_leading(context, |session, _| session.serve_definitions(from, request))
             }
             Message::DefinitionsReply(reply) => self.definitions.replied(context, reply),
+            Message::CheckAssignment { ticket, stream } => {
+                self.if_leading(context, |session, _| session.check_assignment(from, ticket, &stream))
+            }
+            Message::AssignmentChecked { ticket, verdict } => self.assignment_checks.answered(ticket, verdict),
             Message::Declined { account, name, reason } => self.replicas.declined(&(account, name), &reason),
         }
     }
@@ -864,6 +877,7 @@ impl Cluster {
             updates,
             pending_requests,
             oversized,
+            self.assignment_checks.turn(context, &self.peers, self.meta.id()),
             self.requests.delayed.release(context),
             self.requests.requesters.turn(context),
             self.requests.held_deletions.turn(context, &self.directory, &self.peers),

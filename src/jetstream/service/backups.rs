@@ -1,5 +1,7 @@
 //! What the continuous backup needs to know of streams. A log is named by its place among those of the shard.
 
+use tokio::sync::oneshot;
+
 use super::JetStream;
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
@@ -8,7 +10,7 @@ use crate::jetstream::home::{Context, StoreView};
 use crate::shard::service::Outbox;
 use crate::storage::log::StreamId;
 use crate::storage::replication::Groups;
-use crate::storage::shared::{Description, Gaps, Identity, SharedLog, Tie};
+use crate::storage::shared::{AssignmentVerdict, Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::Store;
 
 /// The streams of a cluster, behind something that changes whenever one comes or goes.
@@ -19,14 +21,32 @@ impl JetStream {
         self.server.membership.mode == Mode::Standalone
     }
 
-    /// On the catalog's shard: the id of the cluster, and on its meta leader the streams.
-    pub(crate) fn cluster_for_backup(&self, now: &Clock, log: &SharedLog) -> Option<(u32, Option<Inventory<'_>>)> {
+    /// On the catalog's shard: the id of the cluster, and on its meta leader the replica of the meta group and the streams.
+    pub(crate) fn cluster_for_backup(
+        &self,
+        now: &Clock,
+        log: &SharedLog,
+    ) -> Option<(u32, Option<(StreamId, Inventory<'_>)>)> {
         self.cluster.as_ref()?.inventory(now, log)
     }
 
-    /// On the catalog's shard: whether a stream belongs on this server. `None` while that is out of touch with its cluster.
-    pub(crate) fn is_assigned(&self, now: &Clock, log: &SharedLog, stream: &Identity) -> Option<bool> {
-        if self.is_standalone() { Some(true) } else { self.cluster.as_ref()?.is_assigned(now, log, stream) }
+    /// On the catalog's shard: whether the homes have yet to be told of streams, as after a start.
+    pub(crate) fn awaits_assignments(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.awaits_assignments())
+    }
+
+    /// On the catalog's shard: finds out whether a stream belongs on this server. Whoever has asked may have given up.
+    pub(crate) fn check_assignment(
+        &mut self,
+        now: &Clock,
+        stream: Identity,
+        answer: oneshot::Sender<AssignmentVerdict>,
+    ) {
+        let is_standalone = self.is_standalone();
+        match self.cluster.as_mut().filter(|_| !is_standalone) {
+            Some(cluster) => cluster.check_assignment(stream, answer),
+            None => _ = answer.send(AssignmentVerdict::Assigned { at: now.time() }),
+        }
     }
 
     /// With a revision if the stream is served here: that changes with what the store does not show as messages or consumers.
@@ -39,10 +59,11 @@ impl JetStream {
         self.homes[log].identify_replica(store, of)
     }
 
-    /// This server, if it has the only vote in a stream of its cluster.
-    pub(crate) fn holder(&self, log: usize, groups: &Groups, of: StreamId) -> Option<ServerId> {
-        let is_alone = self.homes[log].is_of_cluster(of) && groups.members(of).is_none_or(|it| it.voters.len() == 1);
-        is_alone.then(|| ServerId::of(&self.server.name))
+    /// For a stream of a cluster that is served here: a number that stands for its voters.
+    pub(crate) fn holder(&self, log: usize, groups: &Groups, of: StreamId) -> Option<u64> {
+        let me = [ServerId::of(&self.server.name)];
+        let voters = groups.members(of).map_or(&me[..], |members| &members.voters);
+        self.homes[log].is_of_cluster(of).then(|| voters.iter().fold(0, |all, voter| all ^ voter.get()))
     }
 
     pub(crate) fn suits_tiering(&self, log: usize, of: StreamId) -> bool {

@@ -2,21 +2,24 @@
 
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeInclusive};
+use std::sync::Arc;
 use std::task::Poll;
 
+use tokio::sync::Notify;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::tiers::Tiers;
+use crate::backup::Error;
 use crate::backup::export::{
-    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Place, Rest, SLICE_BYTES, Slice, Task, Version,
+    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Place, Rest, SLICE_BYTES, Slice, SourceState, Task,
+    Version,
 };
 use crate::backup::names::{Protocol, Source};
-use crate::base::clock::Clock;
-use crate::base::server_id::ServerId;
+use crate::base::clock::{Clock, Time};
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::{Pending, StreamId};
-use crate::storage::shared::{Description, Gaps, Identity, SharedLog, Tie};
+use crate::storage::shared::{AssignmentVerdict, Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store};
 use crate::storage::stream::{Lookup, Stamp};
 use crate::streaming::Streaming;
@@ -30,7 +33,6 @@ const MESSAGE_BYTES: usize = 64;
 const DAMAGED_MAX: usize = 256;
 /// How often a task is tried that waits for a commit or a read.
 const POLL_NS: i64 = 1_000_000;
-pub(super) const GONE: &str = "it is no longer served here";
 
 #[derive(Debug)]
 pub(super) struct Exports {
@@ -38,6 +40,8 @@ pub(super) struct Exports {
     pub(super) tiers: Tiers,
     /// The one whose turn is next comes first.
     jobs: VecDeque<(Place, Job)>,
+    /// Of a [`Task::Watch`], with [`leaders_lost`] at its time.
+    watcher: Option<(Arc<Notify>, u64)>,
 }
 
 /// What the tasks look at.
@@ -45,7 +49,7 @@ pub(super) struct Services<'a> {
     pub(super) now: &'a Clock,
     pub(super) instance: u64,
     pub(super) logs: &'a mut [SharedLog],
-    pub(super) jetstream: Option<&'a JetStream>,
+    pub(super) jetstream: Option<&'a mut JetStream>,
     pub(super) streaming: Option<&'a Streaming>,
 }
 
@@ -60,8 +64,9 @@ enum Job {
 #[derive(Debug)]
 struct Confirming {
     term: u64,
+    asked_at: Time,
     pending: Option<Pending>,
-    answer: Answer<()>,
+    answer: Answer<Time>,
 }
 
 #[derive(Debug)]
@@ -89,13 +94,15 @@ struct Reading {
 impl Exports {
     pub(super) fn new() -> Self {
         // Not from the thread's generator, which decides the runs of the simulator.
-        Self { instance: getrandom::u64().unwrap_or_default(), tiers: Tiers::default(), jobs: VecDeque::new() }
+        let instance = getrandom::u64().unwrap_or_default();
+        Self { instance, tiers: Tiers::default(), jobs: VecDeque::new(), watcher: None }
     }
 
     /// Whoever has asked may have given up, so no answer is sure to arrive.
     pub(super) fn take(&mut self, services: &mut Services<'_>, task: Task) {
         match task {
             Task::Sources(known, answer) => _ = answer.send(Ok(services.sources(known))),
+            Task::Watch(watcher) => self.watcher = Some((watcher, leaders_lost(services.logs))),
             Task::List(after, answer) => {
                 let (places, next) = services.page(after);
                 let _ =
@@ -107,7 +114,7 @@ impl Exports {
                 let fingerprint = listed.filter(|it| it.term == term).and_then(|it| it.fingerprint);
                 let Some((fingerprint, description)) = fingerprint.and_then(|it| Some((it, services.describe(place)?)))
                 else {
-                    return drop(answer.send(Err(GONE.to_owned())));
+                    return drop(answer.send(Err(Error::Gone)));
                 };
                 let holder = services.holder(place);
                 let job = Capturing {
@@ -124,23 +131,31 @@ impl Exports {
             }
             Task::Live(place, answer) => {
                 let stream = (place.instance == self.instance).then(|| services.logs[place.log].store.stream(place.of));
-                let _ =
-                    answer.send(stream.flatten().map(|it| (it.live(), it.last_time())).ok_or_else(|| GONE.to_owned()));
+                let _ = answer.send(stream.flatten().map(|it| (it.live(), it.last_time())).ok_or(Error::Gone));
             }
-            Task::Confirm(place, _, answer) if place.instance != self.instance => _ = answer.send(Err(GONE.to_owned())),
-            Task::Confirm(place, term, answer) => {
-                self.jobs.push_back((place, Job::Confirm(Confirming { term, pending: None, answer })));
+            Task::Confirm(place, _, answer) if place.instance != self.instance => _ = answer.send(Err(Error::Gone)),
+            Task::Confirm(place, None, answer) => {
+                let is_served =
+                    services.identify(place).is_some() && services.logs[place.log].groups.term(place.of).is_none();
+                let _ = answer.send(is_served.then(|| services.now.time()).ok_or(Error::Gone));
             }
-            Task::IsAssigned(identity, answer) => _ = answer.send(services.is_assigned(&identity)),
+            Task::Confirm(place, Some(term), answer) => {
+                let job = Confirming { term, asked_at: services.now.time(), pending: None, answer };
+                self.jobs.push_back((place, Job::Confirm(job)));
+            }
+            Task::CheckAssignment(identity, answer) => match &mut services.jetstream {
+                Some(jetstream) => jetstream.check_assignment(services.now, identity, answer),
+                None => _ = answer.send(AssignmentVerdict::NotAssigned),
+            },
             Task::Ties(place, answer) => {
                 let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
-                let _ = answer.send(ties.ok_or_else(|| GONE.to_owned()));
+                let _ = answer.send(ties.ok_or(Error::Gone));
             }
             Task::Gaps(place, answer) => {
                 let gaps = (place.instance == self.instance).then(|| services.gaps(place));
-                let _ = answer.send(gaps.ok_or_else(|| GONE.to_owned()));
+                let _ = answer.send(gaps.ok_or(Error::Gone));
             }
-            Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(GONE.to_owned())),
+            Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(Error::Gone)),
             Task::Read(place, mut hold, seqs, messages, answer) => {
                 hold.skip_below(*seqs.start());
                 let full_at = messages.bytes.len() + SLICE_BYTES;
@@ -152,6 +167,9 @@ impl Exports {
     /// Comes before the stores have their turn, in which they begin the reads.
     #[inline]
     pub(super) fn turn(&mut self, now: &Clock, logs: &mut [SharedLog], due: &mut Due) {
+        if let Some((watcher, _)) = self.watcher.take_if(|(_, known)| *known != leaders_lost(logs)) {
+            watcher.notify_one();
+        }
         due.again |= !self.jobs.is_empty() && self.go_on(now, logs);
         if self.tiers.plan(now, logs) || !self.jobs.is_empty() {
             due.deadline = due.deadline.into_iter().chain([now.tick() + POLL_NS]).min();
@@ -183,13 +201,13 @@ impl Capturing {
     fn attempt(mut self: Box<Self>, now: &Clock, log: &mut SharedLog, of: StreamId) -> Option<Box<Self>> {
         // What a former leader waits for is never committed.
         if self.term.is_some_and(|term| !leads(log, of, term)) {
-            return self.answer.send(Err(GONE.to_owned())).ok().and(None);
+            return self.answer.send(Err(Error::Gone)).ok().and(None);
         }
         let store = &mut log.store;
         let state = match store.reported_state(now, of, false, &mut self.query) {
             Ok(Some(state)) => state,
             Ok(None) => return (!self.answer.is_closed()).then_some(self),
-            Err(_) => return self.answer.send(Err(GONE.to_owned())).ok().and(None),
+            Err(_) => return self.answer.send(Err(Error::Gone)).ok().and(None),
         };
         let Poll::Ready(anchor) = self.find_anchor(store, of) else {
             return (!self.answer.is_closed()).then_some(self);
@@ -201,7 +219,7 @@ impl Capturing {
         None
     }
 
-    fn find_anchor(&mut self, store: &mut Store, of: StreamId) -> Poll<Result<Option<Stamp>, String>> {
+    fn find_anchor(&mut self, store: &mut Store, of: StreamId) -> Poll<Result<Option<Stamp>, Error>> {
         for _ in 0..DAMAGED_MAX {
             let found = store.stream(of).map(|stream| (stream.prev(self.anchor.upto), stream.archived_upto()));
             let seq = match found {
@@ -215,8 +233,8 @@ impl Capturing {
                 Ok(Got::Unreadable(ReadError::Damaged(_))) if self.anchor.is_required => {
                     self.anchor.upto = store.reader().first_damaged(of, seq) - 1;
                 }
-                Ok(Got::Unreadable(error)) => return Poll::Ready(Err(explain(seq, error))),
-                Ok(Got::Nothing) | Err(_) => return Poll::Ready(Err(GONE.to_owned())),
+                Ok(Got::Unreadable(error)) => return Poll::Ready(Err(Error::Failed(explain(seq, error)))),
+                Ok(Got::Nothing) | Err(_) => return Poll::Ready(Err(Error::Gone)),
             }
         }
         Poll::Pending
@@ -227,11 +245,11 @@ impl Confirming {
     /// Returns itself if it has to wait.
     fn attempt(mut self, now: &Clock, log: &mut SharedLog, of: StreamId) -> Option<Self> {
         if !leads(log, of, self.term) {
-            return self.answer.send(Err(GONE.to_owned())).ok().and(None);
+            return self.answer.send(Err(Error::Gone)).ok().and(None);
         }
         let pending = *self.pending.get_or_insert_with(|| log.store.confirmation(now, of, Pending::NONE));
         if log.store.is_committed(of, pending) {
-            return self.answer.send(Ok(())).ok().and(None);
+            return self.answer.send(Ok(self.asked_at)).ok().and(None);
         }
         (!self.answer.is_closed()).then_some(self)
     }
@@ -249,12 +267,12 @@ impl Reading {
             match store.reader().next_held(&mut self.hold, |message| self.messages.push(message)) {
                 Ok(Got::Message) => *left = left.saturating_sub(self.messages.bytes.len() - before + MESSAGE_BYTES),
                 Ok(Got::Later) => return (!self.answer.is_closed()).then_some(self),
-                Ok(Got::Unreadable(error @ ReadError::Evicted)) => break Err(error.to_string()),
+                Ok(Got::Unreadable(error @ ReadError::Evicted)) => break Err(Error::Failed(error.to_string())),
                 Ok(Got::Unreadable(error)) => {
                     let is_lost = matches!(error, ReadError::Damaged(_)) || store.reader().is_gone(of, seq);
                     break Ok(Rest::Unreadable { seq, why: explain(seq, error), is_lost });
                 }
-                Ok(Got::Nothing) | Err(_) => break Err(GONE.to_owned()),
+                Ok(Got::Nothing) | Err(_) => break Err(Error::Gone),
             }
             if *left == 0 {
                 return Some(self);
@@ -267,37 +285,44 @@ impl Reading {
 }
 
 impl Services<'_> {
-    fn sources(&self, known: Option<Version>) -> Vec<(Source, Existing)> {
-        let of_store = |protocol| (Source::new(protocol, &self.logs[0].store.log().store_id().0[..8]), Existing::Here);
-        let of_jetstream = self.jetstream.and_then(|jetstream| {
+    pub(super) fn jetstream(&self) -> Option<&JetStream> {
+        self.jetstream.as_deref()
+    }
+
+    fn sources(&self, known: Option<Version>) -> Vec<SourceState> {
+        let log = &self.logs[0];
+        let of_store = |protocol| SourceState {
+            source: Source::new(protocol, &log.store.log().store_id().0[..8]),
+            existing: Existing::Here,
+            meta_lead: None,
+            is_starting: false,
+        };
+        let lead_of = |of| Some((Place { instance: self.instance, log: 0, of }, log.groups.term(of)?));
+        let of_jetstream = self.jetstream().and_then(|jetstream| {
             if jetstream.is_standalone() {
                 return Some(of_store(Protocol::JetStream));
             }
-            let (cluster, directory) = jetstream.cluster_for_backup(self.now, &self.logs[0])?;
-            let existing = match directory {
+            let (cluster, led) = jetstream.cluster_for_backup(self.now, log)?;
+            let (meta_lead, inventory) = led.and_then(|(of, inventory)| Some((lead_of(of)?, inventory))).unzip();
+            let existing = match inventory {
                 None => Existing::Unknown,
                 Some((version, _)) if Some(version) == known => Existing::Unchanged,
                 Some((version, streams)) => Existing::Listed { version, streams: streams.collect() },
             };
-            Some((Source::new(Protocol::JetStream, &cluster.to_be_bytes()), existing))
+            let source = Source::new(Protocol::JetStream, &cluster.to_be_bytes());
+            Some(SourceState { source, existing, meta_lead, is_starting: jetstream.awaits_assignments() })
         });
         let of_streaming = self.streaming.and_then(|streaming| {
             if streaming.node_id().is_none() {
                 return Some(of_store(Protocol::Streaming));
             }
+            let (cluster, led) = streaming.cluster_for_backup(log)?;
+            let (source, meta_lead) = (Source::new(Protocol::Streaming, &cluster.to_be_bytes()), led.and_then(lead_of));
             // Each node has all channels.
-            let (cluster, is_leader) = streaming.cluster_for_backup(self.now, &self.logs[0])?;
-            let existing = if is_leader { Existing::Here } else { Existing::Unknown };
-            Some((Source::new(Protocol::Streaming, &cluster.to_be_bytes()), existing))
+            let existing = if meta_lead.is_some() { Existing::Here } else { Existing::Unknown };
+            Some(SourceState { source, existing, meta_lead, is_starting: false })
         });
         of_jetstream.into_iter().chain(of_streaming).collect()
-    }
-
-    fn is_assigned(&self, stream: &Identity) -> Result<bool, String> {
-        match self.jetstream.map_or(Some(false), |jetstream| jetstream.is_assigned(self.now, &self.logs[0], stream)) {
-            Some(false) => Err(GONE.to_owned()),
-            known => Ok(known.is_some()),
-        }
     }
 
     /// The next streams behind a place, and where to go on.
@@ -324,7 +349,7 @@ impl Services<'_> {
             .and_then(|it| it.identify(log, &self.logs[log].store, of))
             .map(|it| (Protocol::Streaming, it));
         let (protocol, (identity, revision)) =
-            channel.or_else(|| Some((Protocol::JetStream, self.jetstream?.identify(log, of)?)))?;
+            channel.or_else(|| Some((Protocol::JetStream, self.jetstream()?.identify(log, of)?)))?;
         Some((protocol, identity, revision))
     }
 
@@ -332,40 +357,45 @@ impl Services<'_> {
         let SharedLog { store, groups, .. } = &self.logs[place.log];
         let (term, has_lost_quorum) = (groups.term(place.of), groups.has_lost_quorum(place.of));
         let follows = groups.leader(place.of).is_some_and(|leader| Some(leader) != groups.owner(place.of));
-        let replica = || self.jetstream.filter(|_| !follows)?.identify_replica(place.log, store, place.of);
+        let replica = || self.jetstream().filter(|_| !follows)?.identify_replica(place.log, store, place.of);
         let known = self.identify(place);
         let is_unserved = !follows && known.as_ref().is_none_or(|(.., revision)| revision.is_none() && term.is_some());
+        let lacks_leader = term.is_some() && !follows && !groups.leads(place.of);
         let (protocol, identity, revision) = known.or_else(|| Some((Protocol::JetStream, replica()?, None)))?;
         // A mirror that has copied all again needs a point, or its next removal would pass for a loss.
         let revision = revision.map(|revision| revision ^ self.gaps(place).last_id().unwrap_or(0) as u64);
         let revision = revision.map(|revision| revision ^ self.holder(place).unwrap_or(0));
         let fingerprint = revision.and_then(|revision| fingerprint(store, place.of, revision));
-        Some(Listed { place, term, protocol, identity, fingerprint, is_unserved, has_lost_quorum })
+        Some(Listed { place, term, protocol, identity, fingerprint, is_unserved, lacks_leader, has_lost_quorum })
     }
 
     fn holder(&self, Place { log, of, .. }: Place) -> Option<u64> {
-        self.jetstream?.holder(log, &self.logs[log].groups, of).map(ServerId::get)
+        self.jetstream()?.holder(log, &self.logs[log].groups, of)
     }
 
     fn ties(&self, place @ Place { log, of, .. }: Place) -> Option<Vec<Tie>> {
         match self.identify(place)? {
             (Protocol::Streaming, ..) => Some(Vec::new()),
-            (Protocol::JetStream, ..) => self.jetstream?.ties(self.now, log, &self.logs[log].store, of),
+            (Protocol::JetStream, ..) => self.jetstream()?.ties(self.now, log, &self.logs[log].store, of),
         }
     }
 
     fn gaps(&self, Place { log, of, .. }: Place) -> Gaps {
-        self.jetstream.map(|jetstream| jetstream.gaps(log, &self.logs[log].store, of)).unwrap_or_default()
+        self.jetstream().map(|jetstream| jetstream.gaps(log, &self.logs[log].store, of)).unwrap_or_default()
     }
 
     fn describe(&mut self, Place { log, of, .. }: Place) -> Option<Description> {
         let channel = self.streaming.and_then(|it| it.describe(log, &self.logs[log].store, of));
-        channel.or_else(|| self.jetstream?.describe(self.now, log, &mut self.logs[log], of))
+        channel.or_else(|| self.jetstream.as_ref()?.describe(self.now, log, &mut self.logs[log], of))
     }
 }
 
 fn leads(log: &SharedLog, of: StreamId, term: u64) -> bool {
     log.groups.leads(of) && log.groups.term(of) == Some(term)
+}
+
+fn leaders_lost(logs: &[SharedLog]) -> u64 {
+    logs.iter().map(|log| log.groups.elections().leaders_lost).sum()
 }
 
 fn explain(seq: u64, error: ReadError) -> String {

@@ -173,7 +173,7 @@ impl Service for Persistence {
     }
 
     fn export(&mut self, now: &Clock, task: Box<dyn Any + Send>) {
-        let (jetstream, streaming) = (self.jetstream.as_ref(), self.streaming.as_ref());
+        let (jetstream, streaming) = (self.jetstream.as_mut(), self.streaming.as_ref());
         let task = task.downcast().expect("only the backup sends these");
         if !self.stops {
             self.exports.take(

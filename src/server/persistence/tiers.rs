@@ -2,7 +2,8 @@
 
 use std::task::Poll;
 
-use super::exports::{GONE, Services};
+use super::exports::Services;
+use crate::backup::Error;
 use crate::backup::export::{Answer, Place};
 use crate::backup::names::Protocol;
 use crate::backup::tiering::{Led, Objects, ReadSender, Surveyed, TierTask};
@@ -56,11 +57,11 @@ impl Tiers {
             }
             TierTask::Commit(place, folder, plan, answer) => {
                 let outcome = services.logs[place.log].store.tiering().commit(now, place.of, folder, &plan);
-                let _ = answer.send(outcome.map_err(str::to_owned));
+                let _ = answer.send(outcome.map_err(|why| Error::Failed(why.to_owned())));
             }
             TierTask::Objects(place, answer) => {
                 let tier = services.logs[place.log].store.stream(place.of).and_then(|stream| stream.tier());
-                let _ = answer.send(tier.ok_or_else(|| GONE.to_owned()).map(|tier| Objects {
+                let _ = answer.send(tier.ok_or(Error::Gone).map(|tier| Objects {
                     folder: tier.folder.clone(),
                     revision: tier.revision,
                     names: tier.objects.iter().map(|object| (object.revision, object.random)).collect(),
@@ -125,7 +126,7 @@ fn survey(services: &mut Services<'_>, policies: &Policies, place @ Place { log,
     let (named, suits) = match &identity {
         Some((Protocol::Streaming, identity)) => (policies.keep_of_channel(&identity.name), true),
         Some((Protocol::JetStream, identity)) => {
-            let suits = services.jetstream.is_some_and(|jetstream| jetstream.suits_tiering(log, of));
+            let suits = services.jetstream().is_some_and(|jetstream| jetstream.suits_tiering(log, of));
             (policies.keep_of_stream(&identity.account, &identity.name), suits)
         }
         None => (Keep::default(), false),

@@ -337,11 +337,6 @@ impl Groups {
         self.group(of).is_some_and(|group| group.is_caught_up(&self.common.links))
     }
 
-    /// Whether its server was paused or overloaded a moment ago. Its replicas then seem current with leaders that may be gone.
-    pub(crate) fn is_held_up(&self, now: &Clock) -> bool {
-        self.common.links.is_held_up(now.tick())
-    }
-
     /// Those that are in effect at a replica.
     pub(crate) fn members(&self, of: StreamId) -> Option<&Members> {
         self.group(of).map(Group::members)

@@ -130,11 +130,6 @@ impl Links {
         self.excused_until
     }
 
-    /// Whether this log is late, or has not yet looked for silence since it was.
-    pub(super) fn is_held_up(&self, now: Tick) -> bool {
-        self.pulse_at.is_some_and(|due| now - due > PULSE_NS || due - self.excused_until < PULSE_NS)
-    }
-
     pub(super) fn take_changes(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.changes)
     }

@@ -3,13 +3,25 @@
 use crate::base::clock::Time;
 
 /// Which stream one is.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Identity {
     /// For a channel, the cluster id of NATS Streaming.
     pub(crate) account: String,
     pub(crate) name: String,
     /// The same on all replicas, and another for each stream that has had the name.
     pub(crate) id: u64,
+}
+
+/// What the meta leader says to a server that asks whether a stream belongs on it.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) enum AssignmentVerdict {
+    /// At a time after the question, by the calendar of the cluster.
+    Assigned {
+        at: Time,
+    },
+    NotAssigned,
+    /// None has answered.
+    Unknown,
 }
 
 /// All of a stream but its messages.

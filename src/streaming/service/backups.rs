@@ -1,17 +1,16 @@
 //! What the continuous backup needs to know of channels. A log is named by its place among those of the shard.
 
 use super::Streaming;
-use crate::base::clock::Clock;
 use crate::storage::log::StreamId;
 use crate::storage::shared::{Description, Identity, Item, SharedLog};
 use crate::storage::store::Store;
 use crate::streaming::home::{channel_of, created_at};
 
 impl Streaming {
-    /// On the first shard: the id of the cluster, and whether this node leads it and is in touch with it.
-    pub(crate) fn cluster_for_backup(&self, now: &Clock, log: &SharedLog) -> Option<(u32, bool)> {
+    /// On the first shard: the id of the cluster, and the replica of its meta group if this node leads that.
+    pub(crate) fn cluster_for_backup(&self, log: &SharedLog) -> Option<(u32, Option<StreamId>)> {
         let node = self.clustered.as_ref()?.node.as_ref()?;
-        Some((node.cluster_id()?, node.serves() && node.fault(log).is_none() && !log.groups.is_held_up(now)))
+        Some((node.cluster_id()?, node.meta.id().filter(|_| node.serves() && node.fault(log).is_none())))
     }
 
     /// With a revision if the channel is served here. The store shows all that changes.
