@@ -4,6 +4,7 @@
 //! deleted, and its upload may land at any time. So the cluster *confirms* a writer after that has read the folder and captured the
 //! stream, and the time of the confirmation is the *rank* in the name of the point. A successor, or the mark of a deletion, is confirmed
 //! later. All readers pass over what comes [behind a higher rank](super::names::prevailing), so the order of uploads does not matter.
+//! Two confirmations may come from two clocks, so a successor first waits for as long as those may differ.
 //!
 //! Streams go on without a meta leader, and so does their backup if their servers have written the last point. An *unconfirmed* point
 //! has the rank of its parent. Its writer reads the folder in each round, and writes a confirmed one as soon as it can.
@@ -38,16 +39,18 @@ async fn confirm_assignment(context: &Context, stream: &Stream, is_optional: boo
         let verdict =
             send(&*context.shards, 0, |answer| Task::CheckAssignment(stream.identity.clone(), answer)).await?;
         // All streams share the wait, or each would keep the others waiting in its turn.
-        let since = context.out_of_touch_since.take().unwrap_or_else(Instant::now);
+        let since = context.out_of_touch_since.take();
         match verdict {
             AssignmentVerdict::Assigned { at } => return Ok(Some(at)),
             AssignmentVerdict::NotAssigned => return Err(Error::Gone),
-            AssignmentVerdict::Unknown => context.out_of_touch_since.set(Some(since)),
+            AssignmentVerdict::Unknown => {}
         }
+        let since = since.or_else(|| (!is_optional).then(Instant::now));
+        context.out_of_touch_since.set(since);
         if is_optional {
             return Ok(None);
         }
-        if since.elapsed() >= TIMEOUT {
+        if since.is_some_and(|since| since.elapsed() >= TIMEOUT) {
             return Err(Error::Failed("no meta leader confirms that it is still on this server".to_owned()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -95,8 +95,8 @@ pub(crate) struct SourceState {
     pub(crate) existing: Existing,
     /// The meta group and its term, if this server knows all streams because it leads that.
     pub(crate) meta_lead: Option<(Place, u64)>,
-    /// The shards do not list all streams of the store yet.
-    pub(crate) is_starting: bool,
+    /// By how much the clocks of its servers may differ.
+    pub(crate) skew_max: Duration,
 }
 
 /// What a server knows of the streams that its source has. One server of each knows all.
@@ -120,12 +120,10 @@ pub(crate) struct Listed {
     pub(crate) term: Option<u64>,
     pub(crate) protocol: Protocol,
     pub(crate) identity: Identity,
-    /// Changes with the messages, the configuration and the consumers. `None` unless the stream is served here.
+    /// Changes with the messages, the configuration, the consumers and the term. `None` unless the stream is served here.
     pub(crate) fingerprint: Option<u64>,
-    /// No server is known to serve it, as during a start or an election.
+    /// No server is known to serve it, as during a start or an election. Not while it is restored.
     pub(crate) is_unserved: bool,
-    /// The reason is that it has no leader at work.
-    pub(crate) lacks_leader: bool,
     /// That has lasted too long for an election.
     pub(crate) has_lost_quorum: bool,
 }

@@ -45,6 +45,7 @@ mod sweeper;
 mod sweeps;
 mod thread;
 pub(crate) mod tiering;
+mod unserved;
 mod uploads;
 mod writer;
 

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::export::{Listed, Task, ask};
+use super::export::{Listed, SourceState, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
+use super::unserved::Unserved;
 use super::writer::{Chain, Context, Stream, Written, describe};
 use super::{Error, Result, expiry, now};
 
@@ -21,8 +22,8 @@ const STEPS_MAX: usize = 32;
 const RETRIES_MAX: usize = STEPS_MAX / 2;
 /// After a failure, the next listing comes no later.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The same after a change of leader. Many that follow each other share a listing.
-const ELECTION_INTERVAL: Duration = Duration::from_secs(1);
+/// The same after a change of leader, and while a stream or a mark is awaited. Many of them share a listing.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// So many steps merge no chunks after one that might have, and has failed. An old message that the store cannot read now must not
 /// keep the new ones out. It is a count, since each of those points is longer than the last.
 const MERGE_PAUSE_STEPS: u32 = 64;
@@ -47,11 +48,8 @@ pub(super) struct Scheduler<'a> {
     listed_before: Instant,
     /// A shard tells that a replica has lost its leader, who may have left its point unfinished.
     leader_lost: Arc<Notify>,
-    /// While a stream with a replica here is electing a leader: the archive has all of it from before.
-    electing_since: Option<Instant>,
+    unserved: Unserved,
     listing_failure: Option<String>,
-    /// Names a stream with a replica here that has had no leader for a while.
-    quorum_failure: Option<String>,
     reported_at: Instant,
     next_audit: Instant,
 }
@@ -131,9 +129,8 @@ impl<'a> Scheduler<'a> {
             listed_at,
             listed_before: listed_at,
             leader_lost: Arc::default(),
-            electing_since: None,
+            unserved: Unserved::default(),
             listing_failure: None,
-            quorum_failure: None,
             reported_at,
             next_audit: reported_at + AUDIT_INTERVAL,
         }
@@ -156,9 +153,12 @@ impl<'a> Scheduler<'a> {
                     [round_at, next_listing, self.next_audit] = [Instant::now(); 3];
                     None
                 }
-                () = self.leader_lost.notified() => Some(ELECTION_INTERVAL),
+                () = self.leader_lost.notified() => Some(POLL_INTERVAL),
                 Some(step) = self.steps.join_next() => self.end_step(step.expect("no step is aborted")),
-                has_failed = self.sweeps.end_next(self.shared) => has_failed.then_some(RETRY_INTERVAL),
+                has_failed = self.sweeps.end_next(self.shared) => {
+                    let is_behind = self.sweeps.covered(self.listed_before).is_some_and(|at| at < self.listed_at);
+                    has_failed.then_some(RETRY_INTERVAL).or(is_behind.then_some(POLL_INTERVAL))
+                }
             };
             if let Some(delay) = relist_in {
                 next_listing = next_listing.min(Instant::now() + delay);
@@ -185,33 +185,41 @@ impl<'a> Scheduler<'a> {
         let full_requests = self.shared.full_requests();
         let sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
         let mut all = Vec::new();
-        let mut awaits_stream = sources.iter().any(|state| state.is_starting);
+        let mut awaits_source = false;
         for shard in 0..shards.count() {
             shards.give(shard, Task::Watch(self.leader_lost.clone()));
             let mut next = Some(None);
             while let Some(after) = next {
                 let (page, more) = ask(shards, shard, |answer| Task::List(after, answer)).await?;
                 for listed in page {
-                    let source = sources.iter().map(|state| &state.source).find(|it| it.protocol == listed.protocol);
-                    awaits_stream |= listed.is_unserved || source.is_none();
-                    let Some(source) = source else { continue };
-                    let identity = &listed.identity;
-                    all.push((Folder::new(source, &identity.account, &identity.name, identity.id), shard, listed));
+                    let state = sources.iter().find(|state| state.source.protocol == listed.protocol);
+                    awaits_source |= state.is_none();
+                    let Some(SourceState { source, skew_max, .. }) = state else { continue };
+                    let Listed { identity, place, term, .. } = &listed;
+                    let stream = Stream {
+                        folder: Folder::new(source, &identity.account, &identity.name, identity.id),
+                        identity: identity.clone(),
+                        shard,
+                        place: *place,
+                        term: *term,
+                        outranks_at: Instant::now() + *skew_max,
+                    };
+                    all.push((stream, listed));
                 }
                 next = more.map(Some);
             }
         }
-        let leaderless = all.iter().find(|(.., listed)| listed.has_lost_quorum).map(|(.., it)| describe(&it.identity));
-        self.quorum_failure = leaderless.map(|name| self.shared.note_failure(format!("{name} has no leader")));
-        self.sweeps.begin(&self.context, sources, &Vec::from_iter(all.iter().map(|(folder, ..)| folder)));
         if is_round {
             self.listed_before = std::mem::replace(&mut self.listed_at, begun);
         }
-        let is_electing = all.iter().any(|(.., listed)| listed.lacks_leader && !listed.has_lost_quorum);
-        self.electing_since = is_electing.then(|| self.electing_since.unwrap_or(self.listed_before));
+        let folders = || all.iter().map(|(stream, listed)| (&stream.folder, listed));
+        self.unserved.review(self.shared, folders(), self.listed_before);
+        let here = Vec::from_iter(folders().map(|(folder, _)| folder));
+        self.sweeps.begin(&self.context, sources, [begun, self.listed_at], &here);
         self.take_streams(all, full_requests > 0);
         self.shared.take_full_requests(full_requests);
-        Ok(is_electing.then_some(ELECTION_INTERVAL).or(awaits_stream.then_some(RETRY_INTERVAL)))
+        let must_retry = awaits_source || self.unserved.failure.is_some();
+        Ok(self.unserved.covered().map(|_| POLL_INTERVAL).or(must_retry.then_some(RETRY_INTERVAL)))
     }
 
     /// Has all streams compared with the archive again if that was emptied, set back or exchanged.
@@ -221,6 +229,7 @@ impl<'a> Scheduler<'a> {
             self.streams.values_mut().for_each(|tracked| tracked.is_stale = true);
             self.sweeps = Sweeps::default();
         }
+        self.sweeps.audit();
         self.next_audit = Instant::now() + AUDIT_INTERVAL;
         Ok(())
     }
@@ -240,19 +249,16 @@ impl<'a> Scheduler<'a> {
         Ok(!matches!(self.context.archive.find_missing(samples.unwrap_or_default()).await, Ok(Some(_))))
     }
 
-    fn take_streams(&mut self, all: Vec<(Folder, usize, Listed)>, wants_full: bool) {
+    fn take_streams(&mut self, all: Vec<(Stream, Listed)>, wants_full: bool) {
         let (mut former, listed_at) = (std::mem::take(&mut self.streams), self.listed_at);
-        for (folder, shard, Listed { place, term, identity, fingerprint, .. }) in all {
-            let Some(fingerprint) = fingerprint else { continue };
-            let stream = Stream { folder: folder.clone(), identity, shard, place, term };
+        for (stream, Listed { fingerprint, .. }) in all {
+            let (Some(fingerprint), folder) = (fingerprint, stream.folder.clone()) else { continue };
             let mut tracked = match former.remove(&folder) {
-                Some(known) => Tracked {
-                    is_stale: known.is_stale || (known.stream.place, known.stream.term) != (place, term),
-                    stream,
-                    fingerprint,
-                    wants_full: wants_full || known.wants_full,
-                    ..known
-                },
+                Some(known) => {
+                    let known = Tracked { fingerprint, wants_full: wants_full || known.wants_full, ..known };
+                    let is_same = (known.stream.place, known.stream.term) == (stream.place, stream.term);
+                    if is_same { known } else { Tracked { stream, is_stale: true, ..known } }
+                }
                 None => Tracked {
                     stream,
                     fingerprint,
@@ -315,7 +321,7 @@ impl<'a> Scheduler<'a> {
         let is_gone = outcome.failure == Some(Error::Gone);
         if !std::mem::replace(&mut tracked.was_gone, is_gone) && is_gone && !outcome.was_full {
             (tracked.is_busy, tracked.failure) = (false, None);
-            return Some(ELECTION_INTERVAL);
+            return Some(POLL_INTERVAL);
         }
         let failure = outcome.failure.map(|error| format!("{}: {error}", describe(&tracked.stream.identity)));
         let new_pause = if failure.is_some() { MERGE_PAUSE_STEPS } else { 0 };
@@ -328,17 +334,18 @@ impl<'a> Scheduler<'a> {
 
     fn report(&mut self) {
         let behind = || self.streams.values().filter(|tracked| tracked.is_behind(self.listed_at));
-        let covered =
-            behind().map(|tracked| tracked.covered).chain(self.electing_since).min().unwrap_or(self.listed_at);
+        let awaited = [self.unserved.covered(), self.sweeps.covered(self.listed_before)].into_iter().flatten();
+        let covered = behind().map(|tracked| tracked.covered).chain(awaited).min().unwrap_or(self.listed_at);
         let of_streams = self.streams.values().map(|tracked| &tracked.failure);
-        let failure = [&self.listing_failure, &self.quorum_failure]
+        let failure = [&self.listing_failure, &self.unserved.failure]
             .into_iter()
             .chain(of_streams)
             .flatten()
             .chain(self.sweeps.failures())
             .next();
+        let (pending_streams, left_out_streams) = (behind().count(), self.unserved.count_left_out());
         self.shared
-            .report(Progress { covered, pending_streams: behind().count(), archived_bytes: 0 }, failure.cloned());
+            .report(Progress { covered, pending_streams, left_out_streams, archived_bytes: 0 }, failure.cloned());
         self.reported_at = Instant::now();
     }
 }
@@ -365,6 +372,9 @@ async fn step(
     outcome: &mut Outcome,
 ) -> Result<()> {
     let chain = &mut outcome.chain;
+    if stream.outranks_at > Instant::now() {
+        tokio::time::sleep_until(stream.outranks_at.into()).await;
+    }
     if !chain.is_loaded {
         chain.load(context, stream).await?;
     }

@@ -1,58 +1,75 @@
 //! Marks the folders of streams that are gone, and deletes them after the retention. The server that knows all streams of a source does
 //! that.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
+use std::iter::repeat;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt as _, stream};
 
 use super::archive::Archive;
+use super::catalog::REQUESTS_MAX;
 use super::export::{Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::writer::Context;
 use super::{Result, now};
 use crate::base::clock::Time;
 
-/// After a change. The second finds a stream whose first point was under way when it was deleted.
+/// After a change. The second finds a stream that no round has seen, and whose first point was under way when it was deleted.
 const LISTINGS: u8 = 2;
+
+/// What a listing has found out about a source.
+#[derive(Clone)]
+pub(super) struct Inventory {
+    pub(super) existing: Rc<HashSet<Folder>>,
+    /// When that listing began, and when the last round did.
+    pub(super) listed_at: Instant,
+    pub(super) round_at: Instant,
+    /// As in [`SourceState`](super::export::SourceState).
+    pub(super) meta_lead: Option<(Place, u64)>,
+    pub(super) skew_max: Duration,
+}
 
 /// That of one source.
 #[derive(Debug, Default)]
 pub(super) struct Sweeper {
-    /// The streams that there were at the last run.
-    existed: Option<Rc<HashSet<Folder>>>,
+    /// The last round in which it has looked for suspects, and the streams that there were then.
+    round_at: Option<Instant>,
+    existed: Rc<HashSet<Folder>>,
     listings_due: u8,
-    /// Folders without a stream. They may be newer than what was known of the streams then, so the next run decides.
-    suspects: BTreeSet<Folder>,
+    suspects: BTreeMap<Folder, Suspect>,
     /// With their marks.
     gone: BTreeMap<Folder, PointName>,
 }
 
+/// A folder without a stream.
+#[derive(Debug)]
+struct Suspect {
+    /// A listing from then on decides: the folder may be newer than an earlier one, and the mark has to outrank its last writer.
+    due: Instant,
+    /// That of [`Sweeper::covered`] when it was found.
+    covered: Option<Instant>,
+}
+
 impl Sweeper {
-    /// Makes no request unless `existing` has lately been replaced, or a folder expires. That is known by `meta_lead`.
-    pub(super) async fn run(
-        &mut self,
-        context: &Context,
-        source: &Source,
-        existing: &Rc<HashSet<Folder>>,
-        meta_lead: Option<(Place, u64)>,
-    ) -> Result<()> {
-        let archive = &context.archive;
-        if !self.existed.as_ref().is_some_and(|existed| Rc::ptr_eq(existed, existing)) {
-            self.listings_due = LISTINGS;
+    /// All streams that were deleted before have their marks.
+    pub(super) fn covered(&self) -> Option<Instant> {
+        self.suspects.values().map(|suspect| suspect.covered).min().unwrap_or(self.round_at)
+    }
+
+    /// Makes no request unless the existing streams have lately been replaced, or a folder expires.
+    pub(super) async fn run(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
+        let (archive, &Inventory { ref existing, listed_at, meta_lead, .. }) = (&context.archive, inventory);
+        if self.round_at < Some(inventory.round_at) {
+            self.find_suspects(archive, source, inventory).await?;
         }
-        let mut certain = self.suspects.clone();
-        if self.listings_due > 0 {
-            let mut folders = archive.folders(source).await?;
-            folders.retain(|folder| !self.gone.contains_key(folder));
-            certain
-                .extend(folders.iter().filter(|it| self.existed.as_ref().is_some_and(|all| all.contains(it))).cloned());
-            self.suspects.extend(folders);
-            self.listings_due -= 1;
-        }
-        self.suspects.retain(|folder| !existing.contains(folder));
-        self.existed = Some(existing.clone());
-        for folder in certain.into_iter().filter(|folder| !existing.contains(folder)) {
-            let mark = mark(context, &folder, meta_lead).await?;
+        self.suspects.retain(|folder, _| !existing.contains(folder));
+        let due = self.suspects.iter().filter(|(_, suspect)| suspect.due <= listed_at);
+        let due = Vec::from_iter(due.map(|(folder, _)| folder.clone()));
+        let each = async |folder| mark(context, &folder, meta_lead).await.map(|mark| (folder, mark));
+        let mut marks = stream::iter(due).map(each).buffer_unordered(REQUESTS_MAX);
+        while let Some((folder, mark)) = marks.next().await.transpose()? {
             self.suspects.remove(&folder);
             self.gone.insert(folder, mark);
         }
@@ -64,7 +81,7 @@ impl Sweeper {
         let cutoff: Time = now() - context.retention_ns;
         for folder in Vec::from_iter(self.gone.iter().filter(|(_, mark)| mark.time <= cutoff).map(|(it, _)| it.clone()))
         {
-            // A last point may have come behind the mark, and has its own time to stay.
+            // A restored volume may have brought it back for a while, under another meta leader.
             let mark = mark(context, &folder, meta_lead).await?;
             if mark.time <= cutoff {
                 delete(archive, &folder, mark).await?;
@@ -73,6 +90,26 @@ impl Sweeper {
                 self.gone.insert(folder, mark);
             }
         }
+        Ok(())
+    }
+
+    async fn find_suspects(&mut self, archive: &Archive, source: &Source, inventory: &Inventory) -> Result<()> {
+        let &Inventory { ref existing, listed_at, round_at, skew_max, .. } = inventory;
+        if !Rc::ptr_eq(&self.existed, existing) {
+            self.listings_due = LISTINGS;
+        }
+        if self.listings_due > 0 {
+            let folders = HashSet::<Folder>::from_iter(archive.folders(source).await?);
+            // The first point of a backup may still be under way. Most streams have no tier.
+            let deleted = self.existed.iter().filter(|folder| !source.is_of_tiers || folders.contains(folder));
+            let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
+            for (folder, seen_at) in all.filter(|(it, _)| !existing.contains(it) && !self.gone.contains_key(it)) {
+                let suspect = Suspect { due: seen_at + skew_max, covered: self.round_at };
+                self.suspects.entry(folder.clone()).or_insert(suspect);
+            }
+            self.listings_due -= 1;
+        }
+        (self.round_at, self.existed) = (Some(round_at), existing.clone());
         Ok(())
     }
 }

@@ -2,28 +2,32 @@
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
+use std::time::Instant;
 
 use tokio::task::JoinSet;
 
 use super::export::{Existing, SourceState, Version};
 use super::names::{Folder, Source};
-use super::sweeper::Sweeper;
+use super::sweeper::{Inventory, Sweeper};
 use super::thread::Shared;
 use super::writer::Context;
 use super::{Error, Result};
 
 #[derive(Default)]
 pub(super) struct Sweeps {
-    inventories: HashMap<Source, Inventory>,
+    sources: HashMap<Source, Swept>,
     under_way: JoinSet<(Source, Sweeper, Result<()>)>,
     version: Option<Version>,
 }
 
 #[derive(Default)]
-struct Inventory {
-    existing: Rc<HashSet<Folder>>,
+struct Swept {
+    /// `None` while another server knows all streams.
+    existing: Option<Rc<HashSet<Folder>>>,
     /// `None` before its first sweep, and during one.
     sweeper: Option<Sweeper>,
+    /// See [`Sweeper::covered`].
+    covered: Option<Instant>,
     is_busy: bool,
     failure: Option<String>,
 }
@@ -34,55 +38,74 @@ impl Sweeps {
         self.version
     }
 
-    /// `here` are the folders of the streams that the shards have.
-    pub(super) fn begin(&mut self, context: &Rc<Context>, sources: Vec<SourceState>, here: &[&Folder]) {
-        let (mut former, version) = (std::mem::take(&mut self.inventories), self.version.take());
-        for SourceState { source, existing, meta_lead, .. } in sources {
-            let mut inventory = former.remove(&source).unwrap_or_default();
+    /// Takes a listing: when it began, when the last round did, and the folders of the streams that the shards have.
+    pub(super) fn begin(
+        &mut self,
+        context: &Rc<Context>,
+        sources: Vec<SourceState>,
+        [listed_at, round_at]: [Instant; 2],
+        here: &[&Folder],
+    ) {
+        let (mut former, version) = (std::mem::take(&mut self.sources), self.version.take());
+        for SourceState { source, existing, meta_lead, skew_max } in sources {
+            let mut swept = former.remove(&source).unwrap_or_default();
             match existing {
-                Existing::Unknown => {
-                    // The sweeper stays, or one that is often held up would never have two runs in a row.
-                    self.inventories.insert(source, Inventory { existing: Rc::default(), failure: None, ..inventory });
-                    continue;
-                }
+                Existing::Unknown => (swept.existing, swept.covered, swept.failure) = (None, None, None),
                 Existing::Unchanged => self.version = version,
                 Existing::Here => {
-                    let folders =
-                        HashSet::from_iter(here.iter().filter(|it| it.source == source).map(|it| (*it).clone()));
-                    if *inventory.existing != folders {
-                        inventory.existing = Rc::new(folders);
+                    let folders = here.iter().filter(|it| it.source == source).map(|it| (*it).clone()).collect();
+                    if swept.existing.as_deref() != Some(&folders) {
+                        swept.existing = Some(Rc::new(folders));
                     }
                 }
                 Existing::Listed { version, streams } => {
                     let folders = streams.iter().map(|it| Folder::new(&source, &it.account, &it.name, it.id));
-                    (inventory.existing, self.version) = (Rc::new(folders.collect()), Some(version));
+                    (swept.existing, self.version) = (Some(Rc::new(folders.collect())), Some(version));
                 }
             }
-            if !std::mem::replace(&mut inventory.is_busy, true) {
-                let (context, source, existing) = (context.clone(), source.clone(), inventory.existing.clone());
-                let mut sweeper = inventory.sweeper.take().unwrap_or_default();
+            if let Some(existing) = swept.existing.clone()
+                && !std::mem::replace(&mut swept.is_busy, true)
+            {
+                let inventory = Inventory { existing, listed_at, round_at, meta_lead, skew_max };
+                let (context, source) = (context.clone(), source.clone());
+                let mut sweeper = swept.sweeper.take().unwrap_or_default();
                 self.under_way.spawn_local(async move {
-                    let outcome = sweeper.run(&context, &source, &existing, meta_lead).await;
+                    let outcome = sweeper.run(&context, &source, &inventory).await;
                     (source, sweeper, outcome)
                 });
             }
-            self.inventories.insert(source, inventory);
+            self.sources.insert(source, swept);
         }
+    }
+
+    /// Has the folders listed again in the next round, as after a change of the streams.
+    pub(super) fn audit(&mut self) {
+        let all = self.sources.values_mut().flat_map(|swept| &mut swept.existing);
+        all.for_each(|existing| *existing = Rc::new(HashSet::clone(existing)));
     }
 
     /// Waits until one ends, for ever if none is under way. Returns whether it has failed.
     pub(super) async fn end_next(&mut self, shared: &Shared) -> bool {
         let Some(ended) = self.under_way.join_next().await else { return std::future::pending().await };
         let (source, sweeper, outcome) = ended.expect("no sweep is aborted");
-        let Some(inventory) = self.inventories.get_mut(&source) else { return false };
-        (inventory.sweeper, inventory.is_busy) = (Some(sweeper), false);
+        let Some(swept) = self.sources.get_mut(&source) else { return false };
+        (swept.covered, swept.sweeper, swept.is_busy) = (sweeper.covered(), Some(sweeper), false);
         // The next meta leader takes the work over.
         let error = outcome.err().filter(|error| *error != Error::Gone);
-        inventory.failure = error.map(|error| shared.note_failure(error.to_string()));
-        inventory.failure.is_some()
+        swept.failure = error.map(|error| shared.note_failure(error.to_string()));
+        swept.failure.is_some()
+    }
+
+    /// The earliest [`Sweeper::covered`]; `unknown` stands for a source that has none yet.
+    pub(super) fn covered(&self, unknown: Instant) -> Option<Instant> {
+        self.sources
+            .values()
+            .filter(|swept| swept.existing.is_some())
+            .map(|swept| swept.covered.unwrap_or(unknown))
+            .min()
     }
 
     pub(super) fn failures(&self) -> impl Iterator<Item = &String> {
-        self.inventories.values().flat_map(|inventory| &inventory.failure)
+        self.sources.values().flat_map(|swept| &swept.failure)
     }
 }

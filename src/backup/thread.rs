@@ -61,6 +61,8 @@ pub(crate) struct Report {
     pub(crate) covered: u64,
     pub(crate) interval: u64,
     pub(crate) pending_streams: usize,
+    /// Those that it keeps and does not serve. They have no part in `covered`.
+    pub(crate) left_out_streams: usize,
     /// Of tiering: what those streams have in the archive.
     #[serde(skip)]
     pub(crate) archived_bytes: u64,
@@ -87,6 +89,7 @@ pub(super) struct Shared {
 pub(super) struct Progress {
     pub(super) covered: Instant,
     pub(super) pending_streams: usize,
+    pub(super) left_out_streams: usize,
     pub(super) archived_bytes: u64,
 }
 
@@ -177,6 +180,7 @@ impl Archiver {
             covered: since_begun(state.progress.covered),
             interval: settings.borrow().options.interval.as_nanos() as u64,
             pending_streams: state.progress.pending_streams,
+            left_out_streams: state.progress.left_out_streams,
             archived_bytes: state.progress.archived_bytes,
             requests: shared.traffic.requests.load(Relaxed),
             uploaded_bytes: shared.traffic.uploaded_bytes.load(Relaxed),
@@ -234,7 +238,7 @@ impl Shared {
     fn new(duty: Duty) -> Self {
         let begun = Instant::now();
         let state = State {
-            progress: Progress { covered: begun, pending_streams: 0, archived_bytes: 0 },
+            progress: Progress { covered: begun, pending_streams: 0, left_out_streams: 0, archived_bytes: 0 },
             failure: None,
             failures: 0,
             failed_at: begun,

@@ -55,6 +55,8 @@ pub(super) struct Stream {
     pub(super) place: Place,
     /// See [`Listed::term`](super::export::Listed::term).
     pub(super) term: Option<u64>,
+    /// From then on, a [confirmation](super::confirmation) outranks those of all earlier leaders.
+    pub(super) outranks_at: Instant,
 }
 
 /// Where the backup of a stream stands.

@@ -159,6 +159,27 @@ fn streams_that_were_not_served_yet_at_the_start_need_not_wait_for_the_interval(
     wait_until("both are written", ELECTION, || archive.list().iter().filter(|it| it["messages"] == 1).count() == 2);
 }
 
+#[test]
+fn a_backup_on_request_waits_for_the_mark_of_a_deletion_and_for_a_stream_that_is_not_served_yet() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(""));
+    let mut caller = cluster.caller(0);
+    ["GONE", "S"]
+        .into_iter()
+        .for_each(|name| _ = caller.expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name})));
+    back_up(&cluster[0]);
+    caller.expect("STREAM.DELETE.GONE", &Value::Null);
+    back_up(&cluster[0]);
+    assert_eq!(archive.list()[0]["deleted"], true);
+
+    let holder = cluster.await_leader("S");
+    caller.store("S", "1");
+    (0..3).for_each(|server| cluster.kill(server));
+    cluster.restart(holder);
+    let now = run_within(ELECTION, &["backup", "now", "--server", &format!("SYS:x@{}", cluster[holder].addr())], &[]);
+    assert_eq!((now.code, &archive.list()[1]["messages"]), (Some(0), &json!(1)), "{}", now.stderr);
+}
+
 /// For [`placed_on`].
 fn start_tagged(archive: &Archive) -> Cluster {
     Cluster::start_with(&[1; 3], |number, settings| {
@@ -301,6 +322,9 @@ fn a_new_leader_does_not_wait_for_the_interval_with_what_the_former_one_has_left
     cluster.caller(0).store("S", "1");
     cluster.make_leader("S", 1);
     wait_until("it is written", ELECTION, || archive.list().first().is_some_and(|it| it["messages"] == 1));
+    // Without a change too: the former leader may be uploading one that was undone since.
+    [0, 1].into_iter().for_each(|server| cluster.make_leader("S", server));
+    wait_until("the next term has a point", ELECTION, || archive.list()[0]["points"].as_u64() > Some(1));
 }
 
 /// Until `M` has come to the third message of its origin, and has so many.

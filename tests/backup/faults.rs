@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use super::{Archive, Origin, SYSTEM, back_up, files_below, try_back_up};
 use crate::cluster::network::{Flow, Network};
 use crate::operation::metrics::Metrics;
-use crate::support::cluster::Snapshot;
+use crate::support::cluster::{ELECTION, Snapshot};
 use crate::support::config::Config;
 use crate::support::small_disk::SmallDisk;
-use crate::support::{TIMEOUT, wait_until};
+use crate::support::{TIMEOUT, run_within, wait_until};
 
 #[test]
 fn publishers_go_on_while_the_archive_is_away_and_all_is_written_when_it_is_back_empty() {
@@ -482,4 +482,25 @@ fn settings_that_cannot_work_are_refused() {
         let tested = Config::new(&format!("leat {{ backup {{ {keys} }} }}")).test();
         assert!(tested.code == Some(1) && tested.stderr.contains(reason), "{keys}: {}", tested.stderr);
     }
+}
+
+#[test]
+fn the_streams_of_an_account_that_has_lost_jetstream_are_named_as_left_out() {
+    let archive = Archive::directory();
+    let text = |limits: &str| {
+        let accounts =
+            format!("accounts {{ A {{ {limits} users: [{{user: A, password: x}}] }}, B {{ jetstream: enabled }}\n");
+        Origin::text(&archive, "").replace("accounts { ", &accounts) + "no_auth_user: A"
+    };
+    let mut origin = Origin::start_with(&text("jetstream: enabled,"));
+    origin.create("S", &json!({}));
+    origin.config.reload(&origin.server, &text(""));
+    let now = run_within(ELECTION, &["backup", "now", "--server", &format!("SYS:x@{}", origin.server.addr())], &[]);
+    assert!(
+        now.stdout.contains("complete but for 1 stream that it keeps and does not serve"),
+        "{}{}",
+        now.stdout,
+        now.stderr
+    );
+    origin.server.await_stderr("gets no further points: 'A > S'");
 }

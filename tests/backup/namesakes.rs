@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{Archive, Origin, back_up};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, copy_contents};
 use crate::support::{TIMEOUT, wait_until};
 
 impl Archive {
@@ -139,4 +139,19 @@ fn a_stream_in_memory_that_has_begun_again_was_there_before() {
     back_up(&cluster[0]);
     expired.iter().for_each(|path| fs::remove_file(path).unwrap());
     assert!(archive.run(&format!("backup list --at {time}"), 1).contains("M: it has no point before"));
+}
+
+#[test]
+fn a_first_point_that_lands_behind_the_deletion_of_its_stream_does_not_bring_that_back() {
+    let [archive, on_its_way] = [(); 2].map(|()| Archive::directory());
+    let mut origin = Origin::start(&archive, "interval: 100ms");
+    origin.create("S", &json!({}));
+    back_up(&origin.server);
+    copy_contents(archive.dir.path(), on_its_way.dir.path());
+    fs::remove_dir_all(archive.objects("points")[0].ancestors().nth(2).unwrap()).unwrap();
+    origin.api.expect("STREAM.DELETE.S", &json!({}));
+    let is_mark = |path: &std::path::PathBuf| path.extension().is_some_and(|it| it == "deleted");
+    wait_until("it is marked", TIMEOUT, || archive.objects("points").iter().any(is_mark));
+    copy_contents(on_its_way.dir.path(), archive.dir.path());
+    assert_eq!(archive.list()[0]["deleted"], true);
 }

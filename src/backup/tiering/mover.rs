@@ -121,7 +121,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
 
 impl Mover<'_> {
     async fn survey(&mut self) -> Result<()> {
-        let shards = &*self.context.shards;
+        let (shards, begun) = (&*self.context.shards, Instant::now());
         let mut sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
         sources.iter_mut().for_each(|state| state.source.is_of_tiers = true);
         let (mut all, mut here) = (Vec::new(), Vec::new());
@@ -138,7 +138,7 @@ impl Mover<'_> {
                 next = more.map(Some);
             }
         }
-        self.sweeps.begin(&self.context, sources, &here.iter().collect::<Vec<_>>());
+        self.sweeps.begin(&self.context, sources, [begun; 2], &here.iter().collect::<Vec<_>>());
         let own = all.iter().filter_map(|(_, surveyed, _)| surveyed.folder.as_deref());
         self.witness = fastrand::choice(Vec::from_iter(own)).and_then(Folder::of_tier);
         self.check.begin(&self.context, self.witness.as_ref());
@@ -250,6 +250,7 @@ impl Mover<'_> {
         let progress = Progress {
             covered: Instant::now(),
             pending_streams: self.streams.values().filter(|tracked| tracked.led.is_due).count(),
+            left_out_streams: 0,
             archived_bytes: self.streams.values().map(|tracked| tracked.led.archived_bytes).sum(),
         };
         self.shared.report(progress, failure.cloned());

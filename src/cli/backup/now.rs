@@ -40,6 +40,13 @@ struct Refusal {
     description: String,
 }
 
+/// Of one server.
+struct Done {
+    /// Those that it has uploaded meanwhile.
+    bytes: u64,
+    left_out_streams: usize,
+}
+
 pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
     let client = Client::connect(login.endpoint(BACKUP)?, &login.inbox_prefix).await?;
     let (mut failures, mut written) = (Vec::new(), Vec::new());
@@ -51,12 +58,18 @@ pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
     for (server, first) in written {
         let second = async || follow(&client, ask(&client, &server, br#"{"now":true}"#).await?, false).await;
         let both = match first {
-            Ok(bytes) => second().await.map(|more| bytes + more),
+            Ok(Done { bytes, .. }) => second().await.map(|done| Done { bytes: bytes + done.bytes, ..done }),
             failed => failed,
         };
         let name = printable(&server.name);
         match both {
-            Ok(bytes) => _ = writeln!(io::stdout(), "{name}: complete, {} written", HumanBytes(bytes)),
+            Ok(Done { bytes, left_out_streams }) => {
+                let but = match left_out_streams {
+                    0 => String::new(),
+                    streams => format!(" but for {} that it keeps and does not serve", count(streams as u64, "stream")),
+                };
+                let _ = writeln!(io::stdout(), "{name}: complete{but}, {} written", HumanBytes(bytes));
+            }
             Err(error) => failures.push(error.about(&name).text),
         }
     }
@@ -86,8 +99,7 @@ async fn ask_all(client: &Client, is_full: bool) -> Result<Vec<Answer>> {
     Some(all).filter(|all| !all.is_empty()).ok_or_else(nobody)
 }
 
-/// Returns how many bytes it has uploaded meanwhile.
-async fn follow(client: &Client, answer: Answer, is_full: bool) -> Result<u64> {
+async fn follow(client: &Client, answer: Answer, is_full: bool) -> Result<Done> {
     let server = answer.server.clone();
     let (asked, spinner) = (answer.report()?, ProgressBar::new_spinner());
     loop {
@@ -100,7 +112,7 @@ async fn follow(client: &Client, answer: Answer, is_full: bool) -> Result<u64> {
             _ if is_full && report.failures > asked.failures => {
                 return Err("it has failed meanwhile: see its log".into());
             }
-            _ if report.covered >= asked.now => return Ok(bytes),
+            _ if report.covered >= asked.now => return Ok(Done { bytes, left_out_streams: report.left_out_streams }),
             _ => spinner.set_message(format!(
                 "{} written, {} to go",
                 HumanBytes(bytes),

@@ -395,16 +395,9 @@ impl Cluster {
     }
 
     /// See [`JetStream::cluster_for_backup`](super::JetStream::cluster_for_backup).
-    pub(super) fn inventory(&self, now: &Clock, log: &SharedLog) -> Option<(u32, Option<(StreamId, Inventory<'_>)>)> {
-        let knows_all = self.leader.is_some()
-            && !self.succession.is_open(&self.directory, &self.peers)
-            && self.is_current(now, log);
+    pub(super) fn inventory(&self) -> Option<(u32, Option<(StreamId, Inventory<'_>)>)> {
+        let knows_all = self.leader.is_some() && !self.succession.is_open(&self.directory, &self.peers);
         Some((self.peers.cluster?, self.meta.id().filter(|_| knows_all).map(|of| (of, self.directory.inventory()))))
-    }
-
-    pub(super) fn awaits_assignments(&self) -> bool {
-        let is_decided = matches!(self.replicas.confirmation, Confirmation::Received | Confirmation::TimedOut);
-        !is_decided || !self.replicas.missing.is_empty()
     }
 
     pub(super) fn check_assignment(&mut self, stream: Identity, answer: oneshot::Sender<AssignmentVerdict>) {

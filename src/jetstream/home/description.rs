@@ -27,6 +27,10 @@ impl Home {
         Some(Identity { account: known.account, name: known.config.name, id })
     }
 
+    pub(in crate::jetstream) fn is_restoring(&self, of: StreamId) -> bool {
+        self.streams.get(of).is_some_and(|entry| entry.recorded.is_restoring)
+    }
+
     pub(in crate::jetstream) fn is_of_cluster(&self, of: StreamId) -> bool {
         self.streams.assignments.contains(of)
     }

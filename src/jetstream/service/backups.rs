@@ -22,17 +22,8 @@ impl JetStream {
     }
 
     /// On the catalog's shard: the id of the cluster, and on its meta leader the replica of the meta group and the streams.
-    pub(crate) fn cluster_for_backup(
-        &self,
-        now: &Clock,
-        log: &SharedLog,
-    ) -> Option<(u32, Option<(StreamId, Inventory<'_>)>)> {
-        self.cluster.as_ref()?.inventory(now, log)
-    }
-
-    /// On the catalog's shard: whether the homes have yet to be told of streams, as after a start.
-    pub(crate) fn awaits_assignments(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.awaits_assignments())
+    pub(crate) fn cluster_for_backup(&self) -> Option<(u32, Option<(StreamId, Inventory<'_>)>)> {
+        self.cluster.as_ref()?.inventory()
     }
 
     /// On the catalog's shard: finds out whether a stream belongs on this server. Whoever has asked may have given up.
@@ -64,6 +55,10 @@ impl JetStream {
         let me = [ServerId::of(&self.server.name)];
         let voters = groups.members(of).map_or(&me[..], |members| &members.voters);
         self.homes[log].is_of_cluster(of).then(|| voters.iter().fold(0, |all, voter| all ^ voter.get()))
+    }
+
+    pub(crate) fn is_restoring(&self, log: usize, of: StreamId) -> bool {
+        self.homes[log].is_restoring(of)
     }
 
     pub(crate) fn suits_tiering(&self, log: usize, of: StreamId) -> bool {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::Xxh3;
@@ -19,6 +20,7 @@ use crate::base::clock::{Clock, Time};
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::{Pending, StreamId};
+use crate::storage::replication::calendar::TOLERANCE_NS;
 use crate::storage::shared::{AssignmentVerdict, Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store};
 use crate::storage::stream::{Lookup, Stamp};
@@ -33,6 +35,8 @@ const MESSAGE_BYTES: usize = 64;
 const DAMAGED_MAX: usize = 256;
 /// How often a task is tried that waits for a commit or a read.
 const POLL_NS: i64 = 1_000_000;
+/// A server whose clock differs by more goes by that of the others.
+const SKEW_MAX: Duration = Duration::from_nanos(TOLERANCE_NS);
 
 #[derive(Debug)]
 pub(super) struct Exports {
@@ -295,14 +299,14 @@ impl Services<'_> {
             source: Source::new(protocol, &log.store.log().store_id().0[..8]),
             existing: Existing::Here,
             meta_lead: None,
-            is_starting: false,
+            skew_max: Duration::ZERO,
         };
         let lead_of = |of| Some((Place { instance: self.instance, log: 0, of }, log.groups.term(of)?));
         let of_jetstream = self.jetstream().and_then(|jetstream| {
             if jetstream.is_standalone() {
                 return Some(of_store(Protocol::JetStream));
             }
-            let (cluster, led) = jetstream.cluster_for_backup(self.now, log)?;
+            let (cluster, led) = jetstream.cluster_for_backup()?;
             let (meta_lead, inventory) = led.and_then(|(of, inventory)| Some((lead_of(of)?, inventory))).unzip();
             let existing = match inventory {
                 None => Existing::Unknown,
@@ -310,7 +314,7 @@ impl Services<'_> {
                 Some((version, streams)) => Existing::Listed { version, streams: streams.collect() },
             };
             let source = Source::new(Protocol::JetStream, &cluster.to_be_bytes());
-            Some(SourceState { source, existing, meta_lead, is_starting: jetstream.awaits_assignments() })
+            Some(SourceState { source, existing, meta_lead, skew_max: SKEW_MAX })
         });
         let of_streaming = self.streaming.and_then(|streaming| {
             if streaming.node_id().is_none() {
@@ -320,7 +324,7 @@ impl Services<'_> {
             let (source, meta_lead) = (Source::new(Protocol::Streaming, &cluster.to_be_bytes()), led.and_then(lead_of));
             // Each node has all channels.
             let existing = if meta_lead.is_some() { Existing::Here } else { Existing::Unknown };
-            Some(SourceState { source, existing, meta_lead, is_starting: false })
+            Some(SourceState { source, existing, meta_lead, skew_max: SKEW_MAX })
         });
         of_jetstream.into_iter().chain(of_streaming).collect()
     }
@@ -358,15 +362,16 @@ impl Services<'_> {
         let (term, has_lost_quorum) = (groups.term(place.of), groups.has_lost_quorum(place.of));
         let follows = groups.leader(place.of).is_some_and(|leader| Some(leader) != groups.owner(place.of));
         let replica = || self.jetstream().filter(|_| !follows)?.identify_replica(place.log, store, place.of);
-        let known = self.identify(place);
-        let is_unserved = !follows && known.as_ref().is_none_or(|(.., revision)| revision.is_none() && term.is_some());
-        let lacks_leader = term.is_some() && !follows && !groups.leads(place.of);
-        let (protocol, identity, revision) = known.or_else(|| Some((Protocol::JetStream, replica()?, None)))?;
-        // A mirror that has copied all again needs a point, or its next removal would pass for a loss.
-        let revision = revision.map(|revision| revision ^ self.gaps(place).last_id().unwrap_or(0) as u64);
-        let revision = revision.map(|revision| revision ^ self.holder(place).unwrap_or(0));
+        let (protocol, identity, revision) =
+            self.identify(place).or_else(|| Some((Protocol::JetStream, replica()?, None)))?;
+        let is_restoring = self.jetstream().is_some_and(|jetstream| jetstream.is_restoring(place.log, place.of));
+        let is_unserved = revision.is_none() && !follows && !is_restoring;
+        // A mirror that has copied all again needs a point, or its next removal would pass for a loss. So does a new leader, to
+        // outrank what the former one may still be uploading.
+        let occasions = || [self.gaps(place).last_id().map(|id| id as u64), self.holder(place), term];
+        let revision = revision.map(|revision| occasions().into_iter().flatten().fold(revision, |all, one| all ^ one));
         let fingerprint = revision.and_then(|revision| fingerprint(store, place.of, revision));
-        Some(Listed { place, term, protocol, identity, fingerprint, is_unserved, lacks_leader, has_lost_quorum })
+        Some(Listed { place, term, protocol, identity, fingerprint, is_unserved, has_lost_quorum })
     }
 
     fn holder(&self, Place { log, of, .. }: Place) -> Option<u64> {
