@@ -1,7 +1,7 @@
 //! An archive that is away or damaged, a store that has gone back, a link that breaks, and keys.
 
 use std::fs;
-use std::os::unix::fs::{FileExt as _, symlink};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
 
 use serde_json::{Value, json};
 
@@ -10,6 +10,7 @@ use crate::cluster::network::{Flow, Network};
 use crate::operation::metrics::Metrics;
 use crate::support::cluster::{ELECTION, Snapshot};
 use crate::support::config::Config;
+use crate::support::sandbox::Sandbox;
 use crate::support::small_disk::SmallDisk;
 use crate::support::{TIMEOUT, run_within, wait_until};
 
@@ -503,4 +504,23 @@ fn the_streams_of_an_account_that_has_lost_jetstream_are_named_as_left_out() {
         now.stderr
     );
     origin.server.await_stderr("gets no further points: 'A > S'");
+}
+
+#[test]
+fn a_server_does_not_go_on_without_a_segment_that_another_user_has_restored() {
+    let (archive, mut origin) = Origin::backed_up(3, 100);
+    let store = tempfile::tempdir().unwrap();
+    archive.run(&format!("restore --store_dir {}", store.path().display()), 0);
+    let set_mode = |mode| {
+        let segments =
+            files_below(store.path()).into_iter().filter(|it| it.extension().is_some_and(|it| it == "segment"));
+        segments.for_each(|path| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap());
+    };
+    let text = format!("jetstream {{ store_dir: {:?} }}", store.path());
+    set_mode(0);
+    let unprivileged = Sandbox { is_unprivileged: true, ..Sandbox::default() };
+    let refused = Config::new(&text).server().within(unprivileged).start_in_vain();
+    assert!(refused.stderr.contains("is closed to this user"), "{}", refused.stderr);
+    set_mode(0o600);
+    assert_eq!(Origin::start_with(&text).contents("S"), origin.contents("S"));
 }

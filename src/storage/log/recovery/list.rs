@@ -2,6 +2,7 @@
 
 use super::scan::Step;
 use super::{Files, Opening, Refusal, Repair, SegmentFile, scan};
+use crate::storage::log::DiskFault;
 use crate::storage::log::format::batch::{Expect, Next, parse_index};
 use crate::storage::log::format::field::u32_at;
 use crate::storage::log::format::flaw::{Defect, Flaw};
@@ -19,6 +20,8 @@ impl<F: Files> Opening<'_, F> {
             let file_bytes = u32::try_from(bytes).unwrap_or(u32::MAX) / BLOCK_BYTES as u32 * BLOCK_BYTES as u32;
             let block = match self.files.read(slot, 0, 2 * BLOCK_BYTES) {
                 Ok(block) => block,
+                // The file is sound, and the log must not go on without it.
+                Err(DiskFault::Io(libc::EACCES | libc::EPERM)) => return Err(Refusal::Forbidden(slot)),
                 Err(fault) => {
                     self.repairs.push(Repair::UnreadableFile { slot, fault });
                     self.aside.push(slot);

@@ -269,6 +269,11 @@ pub enum Refusal {
     /// The files cannot be listed.
     #[error("the files of the log cannot be listed: {0}")]
     Unlistable(DiskFault),
+    /// The system denies this user a file.
+    #[error(
+        "{0} is closed to this user; give the whole store to the user of the server (chown -R), or run as its owner"
+    )]
+    Forbidden(Slot),
     /// A file is of a later version.
     #[error("{slot} was written by a later version: {flaw}")]
     LaterVersion {
