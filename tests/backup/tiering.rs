@@ -150,6 +150,33 @@ fn await_doubt(server: &Server) {
 }
 
 #[test]
+fn erasures_that_follow_each_other_do_not_each_cost_a_copy_of_their_object() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({}));
+    let with_policy = text(&archive, "1h");
+    for count in [100, 30] {
+        origin.config.reload(&origin.server, &with_policy.replace("stream: \"*\"", "stream: OTHER"));
+        origin.grow(count);
+        origin.config.reload(&origin.server, &with_policy);
+        await_archived(&origin.server);
+    }
+    let large_and_small = || {
+        let sizes = archive.objects("data").into_iter().filter_map(|path| Some(path.metadata().ok()?.len()));
+        let (large, small): (Vec<_>, Vec<_>) = sizes.partition(|bytes| *bytes > 50 * BYTES as u64);
+        [large.len(), small.len()]
+    };
+    assert_eq!(large_and_small(), [1, 1]);
+    origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": 10}));
+    wait_until("the first is written again", TIMEOUT, || large_and_small()[0] == 2);
+    [20, 30, 110].into_iter().for_each(|seq| _ = origin.api.expect("STREAM.MSG.DELETE.S", &json!({"seq": seq})));
+    let is_whole = |path: &std::path::PathBuf| !path.to_string_lossy().contains('#');
+    wait_until("the second one too", TIMEOUT, || {
+        large_and_small()[1] >= 2 && archive.objects("data").iter().all(is_whole)
+    });
+    assert_eq!(large_and_small(), [2, 2]);
+}
+
+#[test]
 fn nothing_moves_to_an_empty_archive_in_the_place_of_the_right_one() {
     let archive = Archive::directory();
     let mut origin = Origin::tiered(&archive, &json!({}));

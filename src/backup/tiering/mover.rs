@@ -313,6 +313,7 @@ async fn write(
         return Ok(Done::All);
     }
     context.archive.put_sealed(&vault.path_of(&plan.object), [packer.finish(&mut plan.object)?]).await?;
+    plan.pause_ns = context.retention_ns / i64::from(garbage::ROUNDS);
     let is_small = plan.is_small();
     let is_taken =
         ask(shards, shard, |answer| Task::Tier(TierTask::Commit(place, folder, Box::new(plan), answer))).await?;

@@ -1,6 +1,7 @@
 //! Moving the oldest messages of a stream to [objects of an archive](crate::storage::stream::Tier). The store plans an object and commits it. In between,
 //! somebody else reads its messages and uploads them, and may fail or come too late: nothing has changed then.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::Poll;
@@ -29,15 +30,19 @@ const RECORD_BYTES: usize = 256;
 const BEHIND_NS: i64 = 30_000_000_000;
 
 /// The last object that was planned for a stream.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Upload {
     /// As in its name. `None` once it is decided.
     random: Option<u64>,
     /// Another leader may erase what this one has read.
     term: Option<u64>,
     barrier: Barrier,
-    is_tainted: bool,
+    /// The numbers that it may get, and those of them that were erased since it was asked for.
+    seqs: Option<RangeInclusive<u64>>,
+    erased: BTreeSet<u64>,
     behind_until: Option<Tick>,
+    /// The revisions of earlier successors, each with the end of its [pause](Plan::pause_ns).
+    pauses: BTreeMap<u64, Tick>,
 }
 
 /// An object that is to be written. It [takes](Plan::take) the messages of its [`Hold`].
@@ -46,6 +51,8 @@ pub(crate) struct Plan {
     /// `None` for the first object of a stream.
     pub(crate) folder: Option<TierFolder>,
     pub(crate) object: Object,
+    /// A successor is not written again for an erasure within this time. Each copy stays in the archive for long.
+    pub(crate) pause_ns: i64,
     accounting: Accounting,
     /// `None` if it succeeds other objects.
     excess: Option<Excess>,
@@ -100,12 +107,13 @@ fn excess(stream: &Stream, keep: Keep, now: Time) -> Option<(RangeInclusive<u64>
 }
 
 /// The numbers of objects that one should succeed.
-fn outdated(stream: &Stream) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
+fn outdated(stream: &Stream, upload: Option<&Upload>, now: Tick) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
     let Tier { objects, .. } = stream.tier()?;
     // Limits are going to take the rest of the first.
     let is_sparse =
         |object: &Object| object.left * SPARSE_PARTS < object.count && object.first_seq > stream.first_seq();
-    let singles = objects.iter().filter(|object| object.is_tainted || is_sparse(object)).map(Object::seqs);
+    let pauses = |object: &Object| upload.and_then(|upload| upload.pauses.get(&object.revision)) > Some(&now);
+    let singles = objects.iter().filter(|it| it.is_tainted && !pauses(it) || is_sparse(it)).map(Object::seqs);
     // Each merge doubles the size of what a message is in, so it takes part in few.
     let (mut merged, mut sum, mut largest) = (None, 0, 0);
     for (object, count) in objects.iter().rev().zip(1..) {
@@ -122,8 +130,8 @@ fn outdated(stream: &Stream) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
 }
 
 impl Upload {
-    pub(super) fn taint(&mut self) {
-        self.is_tainted = true;
+    fn note_erasure(&mut self, seq: u64) {
+        self.erased.extend(self.seqs.as_ref().is_some_and(|seqs| seqs.contains(&seq)).then_some(seq));
     }
 }
 
@@ -162,8 +170,10 @@ impl Tiering<'_> {
 
     /// Whether there may be an object to write.
     pub(crate) fn is_due(&self, now: &Clock, of: StreamId, keep: Keep) -> bool {
-        self.slot(of)
-            .is_some_and(|slot| excess(&slot.stream, keep, now.time()).or_else(|| outdated(&slot.stream)).is_some())
+        let Some(StreamSlot { stream, .. }) = self.slot(of) else { return false };
+        excess(stream, keep, now.time())
+            .or_else(|| outdated(stream, self.0.streams.uploads.get(&of), now.tick()))
+            .is_some()
     }
 
     /// Plans an object with `random` in its name, in place of any other. While that is pending, ask again after the next turn.
@@ -180,17 +190,21 @@ impl Tiering<'_> {
             return Poll::Ready(None);
         };
         let store = &mut *self.0;
-        let former = store.streams.uploads.remove(&of);
-        let behind_until = former.as_ref().and_then(|upload| upload.behind_until);
-        let new = Upload { random: Some(random), term, barrier: Barrier::default(), is_tainted: false, behind_until };
-        let mut upload = former.filter(|upload| (upload.random, upload.term) == (new.random, term)).unwrap_or(new);
+        let mut upload = store.streams.uploads.remove(&of).unwrap_or_default();
+        if (upload.random, upload.term) != (Some(random), term) {
+            let (Upload { behind_until, pauses, .. }, seqs) = (upload, Some(0..=u64::MAX));
+            upload = Upload { random: Some(random), term, seqs, behind_until, pauses, ..Upload::default() };
+        }
         // The object before may not be committed yet, nor an erasure.
         let has_passed = store.has_passed(of, &mut upload.barrier, pending);
         store.replicas.need_format(now, Format::Tiered);
         let stream = &store.streams.existing(of).stream;
-        let chosen = (has_passed && prefers_successor).then(|| outdated(stream)).flatten();
-        let chosen =
-            chosen.or_else(|| has_passed.then(|| excess(stream, keep, now.time()).or_else(|| outdated(stream)))?);
+        let outdated = || outdated(stream, Some(&upload), now.tick());
+        let chosen = (has_passed && prefers_successor).then(outdated).flatten();
+        let chosen = chosen.or_else(|| has_passed.then(|| excess(stream, keep, now.time()).or_else(outdated))?);
+        if has_passed {
+            upload.seqs = chosen.as_ref().map(|(seqs, _)| seqs.clone());
+        }
         let (revision, folder) = stream.tier().map(|tier| (tier.revision, tier.folder.clone())).unzip();
         let (revision, accounting) = (revision.unwrap_or(0) + 1, stream.config().accounting);
         upload.behind_until.take_if(|_| has_passed && chosen.is_none());
@@ -200,7 +214,10 @@ impl Tiering<'_> {
         (object.revision, object.random, object.first_seq, object.last_seq) =
             (revision, random, *seqs.start(), *seqs.end());
         Poll::Ready(
-            store.reader().hold_within(of, seqs).map(|hold| (Plan { folder, object, accounting, excess }, hold)),
+            store
+                .reader()
+                .hold_within(of, seqs)
+                .map(|hold| (Plan { folder, object, pause_ns: 0, accounting, excess }, hold)),
         )
     }
 
@@ -220,9 +237,13 @@ impl Tiering<'_> {
         let upload =
             store.streams.uploads.get_mut(&of).filter(|it| (it.random, it.term) == (Some(object.random), term));
         let Some(upload) = upload else { return Ok(false) };
-        (upload.random, object.is_tainted) = (None, upload.is_tainted);
+        object.is_tainted = std::mem::take(&mut upload.erased).iter().any(|seq| object.seqs().contains(seq));
+        (upload.random, upload.seqs) = (None, None);
         if plan.excess.is_some() {
             upload.behind_until = (object.plain_bytes >= OBJECT_BYTES).then(|| now.tick() + BEHIND_NS);
+        } else {
+            upload.pauses.retain(|_, end| *end > now.tick());
+            upload.pauses.insert(object.revision, now.tick() + plan.pause_ns);
         }
         let Some((stream, draft, mut recorder)) = store.writer().decide(now, of) else { return Ok(false) };
         let decided = draft.on(stream).archive(Arc::new(Archived { folder, object }), RECORD_BYTES, &mut recorder);
@@ -239,7 +260,7 @@ impl Tiering<'_> {
 
     /// A message is about to be erased: no object that has it may stay.
     pub(super) fn note_erasure(&mut self, of: StreamId, seq: u64) {
-        let has_upload = self.0.streams.uploads.get_mut(&of).map(Upload::taint).is_some();
+        let has_upload = self.0.streams.uploads.get_mut(&of).map(|upload| upload.note_erasure(seq)).is_some();
         if let Some(slot) = self.0.streams.slot_mut(of).filter(|slot| !slot.is_follower())
             && (has_upload || slot.stream.tier().is_some())
         {
