@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -16,7 +16,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig};
+use object_store::{ClientOptions, GetOptions, ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig};
 use prost::Message as _;
 
 use super::directory::Directory;
@@ -34,6 +34,8 @@ pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Failed attempts are repeated within this time, as after S3's `503 Slow Down`.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRIES_MAX: usize = 5;
+/// A reader waits for a part of an object, so that is begun anew after so long without a byte.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// As many as one request to S3 takes.
 const DELETES_MAX: usize = 1000;
 const ERROR_CHARS_MAX: usize = 600;
@@ -169,14 +171,31 @@ impl Archive {
 
     /// Some bytes of an object; fewer if it ends before.
     pub(super) async fn part(&self, path: &str, range: Range<u64>) -> Result<Vec<u8>> {
-        match self.request(path, self.store.get_range(&path.into(), range.clone())).await {
+        let begun = Instant::now();
+        match self.request(path, self.download(path, range.clone())).await {
             // A range behind the end is refused like anything else.
-            Err(error @ Error::Failed(_)) => match self.request(path, self.store.head(&path.into())).await {
-                Ok(object) if object.size < range.end => Err(Error::Damaged(path.to_owned())),
-                _ => Err(error),
-            },
-            outcome => outcome.map(Vec::from),
+            Err(error @ Error::Failed(_)) if begun.elapsed() < STALL_TIMEOUT => {
+                match self.request(path, unless_stalled(self.store.head(&path.into()))).await {
+                    Ok(object) if object.size < range.end => Err(Error::Damaged(path.to_owned())),
+                    _ => Err(error),
+                }
+            }
+            outcome => outcome,
         }
+    }
+
+    async fn download(&self, path: &str, range: Range<u64>) -> object_store::Result<Vec<u8>> {
+        let options = GetOptions { range: Some(range.clone().into()), ..GetOptions::default() };
+        let answer = unless_stalled(self.store.get_opts(&path.into(), options)).await?;
+        // The library would read a file in tiny pieces.
+        if self.directory.is_some() {
+            return unless_stalled(answer.bytes()).await.map(Vec::from);
+        }
+        let (mut bytes, mut pieces) = (Vec::with_capacity((range.end - range.start) as usize), answer.into_stream());
+        while let Some(piece) = unless_stalled(pieces.try_next()).await? {
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes)
     }
 
     /// Also returns whether it is sealed as new objects are.
@@ -272,6 +291,13 @@ impl Archive {
         }
         Ok(())
     }
+}
+
+async fn unless_stalled<T>(work: impl Future<Output = object_store::Result<T>>) -> object_store::Result<T> {
+    tokio::time::timeout(STALL_TIMEOUT, work).await.unwrap_or_else(|_| {
+        let source = format!("nothing has come for {} seconds", STALL_TIMEOUT.as_secs()).into();
+        Err(object_store::Error::Generic { store: "archive", source })
+    })
 }
 
 /// S3 repeats the id of a key in its refusals.

@@ -14,6 +14,7 @@ mod garbage;
 mod mover;
 mod objects;
 mod reads;
+mod window;
 
 use std::collections::HashSet;
 use std::sync::Arc;

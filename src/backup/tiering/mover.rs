@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::objects::{Packer, Vault};
-use super::reads::Indexes;
+use super::reads::Reads;
 use super::{Led, ReadSender, Surveyed, TierTask, anchor, garbage};
 use crate::backup::export::{Messages, Place, Rest, Slice, Task, ask, read_message};
 use crate::backup::names::{Folder, Source};
@@ -25,7 +25,7 @@ use crate::storage::stream::TierFolder;
 const STEPS_MAX: usize = 4;
 /// A stream that fails is not tried more often.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A failed read is reported for so long. Whoever waits for it tries again sooner.
+/// A failed read is reported for so long, and while later ones hang. Whoever waits for it tries again sooner.
 const READ_FAILURE_LASTS: Duration = Duration::from_secs(5);
 
 /// A shard, and the place of a stream there.
@@ -44,6 +44,8 @@ struct Mover<'a> {
     sweeps: Sweeps,
     survey_failure: Option<String>,
     read_failure: Option<(String, Instant)>,
+    /// A read has succeeded since.
+    has_read: bool,
 }
 
 /// A stream that is led here.
@@ -87,9 +89,10 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
         sweeps,
         survey_failure,
         read_failure,
+        has_read: false,
     };
-    let ((sender, mut asked), mut reads, indexes) =
-        (mpsc::unbounded_channel(), JoinSet::new(), Rc::new(Indexes::default()));
+    let ((sender, mut asked), mut reads, of_reads) =
+        (mpsc::unbounded_channel(), JoinSet::new(), Rc::new(Reads::default()));
     let (context, mut next_survey) = (mover.context.clone(), Instant::now());
     let attach = || {
         let task = |shard| Task::Tier(TierTask::Attach(Some(ReadSender::new(&context.shards, shard, &sender))));
@@ -101,11 +104,11 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
             () = tokio::time::sleep_until(next_survey.into()) => {
                 mover.survey_failure = mover.survey().await.err().map(|error| shared.note_failure(error.to_string()));
                 next_survey = Instant::now() + interval;
-                mover.report();
+                mover.report(!reads.is_empty());
             },
             // A reload may have replaced the stores.
             () = shared.requested.notified() => attach(),
-            Some(read) = asked.recv() => drop(reads.spawn_local(read.carry_out(context.clone(), indexes.clone()))),
+            Some(read) = asked.recv() => drop(reads.spawn_local(read.carry_out(context.clone(), of_reads.clone()))),
             Some(read) = reads.join_next() => mover.end_read(read.expect("no read is aborted")),
             Some(step) = mover.steps.join_next() => mover.end_step(step.expect("no step is aborted")),
             _ = mover.sweeps.end_next(shared) => (),
@@ -231,14 +234,15 @@ impl Mover<'_> {
     }
 
     fn end_read(&mut self, (key, outcome): (Key, Result<()>)) {
+        self.has_read = outcome.is_ok();
         if let Err(error) = outcome {
             let name = self.streams.get(&key).map_or("a stream", |tracked| &tracked.name);
             self.read_failure = Some((self.shared.note_failure(format!("{name}: {error}")), Instant::now()));
         }
     }
 
-    fn report(&mut self) {
-        self.read_failure.take_if(|(_, at)| at.elapsed() >= READ_FAILURE_LASTS);
+    fn report(&mut self, is_reading: bool) {
+        self.read_failure.take_if(|(_, at)| at.elapsed() >= READ_FAILURE_LASTS && (self.has_read || !is_reading));
         let timed = self.read_failure.iter().chain(self.streams.values().flat_map(|tracked| &tracked.failure));
         let failure = self
             .survey_failure

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indexmap::IndexMap;
 use tokio::sync::OnceCell;
@@ -12,23 +12,31 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::TierTask;
 use super::anchor;
 use super::objects::{Index, Vault};
+use super::window::Window;
 use crate::backup::archive::Archive;
 use crate::backup::export::{Place, Shards, Task};
 use crate::backup::writer::Context;
 use crate::backup::{Error, Result};
-use crate::storage::store::{ArchiveFault, ArchiveRead, ArchivedRun};
+use crate::storage::store::{ArchiveFault, ArchiveRead, ArchivedRun, Demand};
 use crate::storage::stream::Object;
 
-/// A read that hangs is begun anew after this.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// It is reported if a reader waits longer.
+const LATE: Duration = Duration::from_secs(30);
 /// Each takes about 8 KiB.
 const INDEXES_MAX: usize = 1024;
 
 type SharedIndex = Rc<OnceCell<Index>>;
 
+/// What all reads share.
+#[derive(Default)]
+pub(super) struct Reads {
+    indexes: Indexes,
+    window: Window<(usize, Place)>,
+}
+
 /// The indexes that were used last, by the names of their objects, the latest at the back.
 #[derive(Default)]
-pub(super) struct Indexes(RefCell<IndexMap<(u64, u64), SharedIndex>>);
+struct Indexes(RefCell<IndexMap<(u64, u64), SharedIndex>>);
 
 /// Where one shard sends its reads. The stores bound their number.
 pub(crate) struct ReadSender {
@@ -76,20 +84,17 @@ impl Indexes {
 
 impl Reading {
     /// Returns where the stream is, and what has gone wrong.
-    pub(super) async fn carry_out(
-        mut self,
-        context: Rc<Context>,
-        indexes: Rc<Indexes>,
-    ) -> ((usize, Place), Result<()>) {
+    pub(super) async fn carry_out(mut self, context: Rc<Context>, reads: Rc<Reads>) -> ((usize, Place), Result<()>) {
         let mut gone_upto = self.read.object.last_seq;
-        let late = |_| Err(Error::Failed(format!("the archive has not answered for {} seconds", TIMEOUT.as_secs())));
-        let outcome = match tokio::time::timeout(TIMEOUT, self.runs(&context.archive, &indexes, &mut gone_upto))
-            .await
-            .unwrap_or_else(late)
-        {
+        let (stream, demand, begun) = ((self.shard, self.place), self.read.demand, Instant::now());
+        let runs = self.runs(&context.archive, &reads.indexes, &mut gone_upto);
+        let runs = if demand == Demand::Single { runs.await } else { reads.window.admit(stream, runs).await };
+        let outcome = match runs {
             Ok(runs) => {
                 self.outcome = Ok(runs);
-                Ok(())
+                let late =
+                    || Error::Failed(format!("readers wait more than {} seconds for the archive", LATE.as_secs()));
+                (demand == Demand::Ahead || begun.elapsed() <= LATE).then_some(()).ok_or_else(late)
             }
             Err(error @ Error::Failed(_)) => Err(error),
             Err(error) => {
@@ -100,7 +105,7 @@ impl Reading {
                 )))
             }
         };
-        ((self.shard, self.place), outcome)
+        (stream, outcome)
     }
 
     /// The runs up to the first damaged one. Lowers `gone_upto` if only a part of the object is at fault.

@@ -94,7 +94,7 @@ pub(crate) use delivery::consumers_served;
 pub use key_values::Values;
 pub use notice::{FileOf, Notice};
 pub use opening::{Opened, Report};
-pub(crate) use reads::archive::{ArchiveFault, ArchiveRead, ArchivedRun};
+pub(crate) use reads::archive::{ArchiveFault, ArchiveRead, ArchivedRun, Demand};
 pub use reads::cache::CacheFigures;
 pub use reads::indexed::Indexing;
 pub(crate) use reads::search::Backwards;

@@ -38,6 +38,18 @@ pub(crate) struct ArchiveRead {
     pub(crate) folder: TierFolder,
     pub(crate) object: Object,
     pub(crate) seqs: RangeInclusive<u64>,
+    pub(crate) demand: Demand,
+}
+
+/// Who wants an [`ArchiveRead`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Demand {
+    /// Somebody waits for one message.
+    Single,
+    /// A reader in order waits.
+    Scan,
+    /// One is going to come there.
+    Ahead,
 }
 
 /// Messages that follow each other in an object.
@@ -106,7 +118,14 @@ impl Scan {
 }
 
 impl ArchiveReads {
-    fn ask(&mut self, of: StreamId, folder: &TierFolder, object: &Object, seq: u64, bytes: u64) -> u64 {
+    fn ask(
+        &mut self,
+        of: StreamId,
+        folder: &TierFolder,
+        object: &Object,
+        seq: u64,
+        (demand, bytes): (Demand, u64),
+    ) -> u64 {
         let seqs = seq..=object.end_of(seq, bytes).max(seq);
         self.last_id += 1;
         self.asked.push(ArchiveRead {
@@ -115,6 +134,7 @@ impl ArchiveReads {
             folder: folder.clone(),
             object: *object,
             seqs: seqs.clone(),
+            demand,
         });
         self.under_way
             .insert(self.last_id, UnderWay { of, seqs: seqs.clone(), bytes, waiters: Vec::new(), state: State::Asked });
@@ -195,7 +215,8 @@ impl Reader<'_> {
         if reads.bringing(of, seq).is_none() && obstacle.is_none() {
             self.cache.misses += 1;
             let is_scan = pattern == Pattern::InOrder;
-            let asked_upto = reads.ask(of, &tier.folder, object, seq, if is_scan { READ_BYTES_MIN } else { 0 });
+            let wanted = if is_scan { (Demand::Scan, READ_BYTES_MIN) } else { (Demand::Single, 0) };
+            let asked_upto = reads.ask(of, &tier.folder, object, seq, wanted);
             if is_scan {
                 reads.scans.retain(|scan| !scan.is_at(of, seq));
                 reads.scans.drain(..(reads.scans.len() + 1).saturating_sub(SCANS_MAX));
@@ -238,7 +259,7 @@ impl Reader<'_> {
                 None => self
                     .cache
                     .run(of, seq)
-                    .map_or_else(|| reads.ask(of, &tier.folder, next, seq, bytes), |run| run.last_seq),
+                    .map_or_else(|| reads.ask(of, &tier.folder, next, seq, (Demand::Ahead, bytes)), |run| run.last_seq),
             };
         }
         reads.scans.push_back(scan);
