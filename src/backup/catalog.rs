@@ -74,6 +74,11 @@ impl Found {
         self.point.before_loss.filter(|time| *time >= self.first_time)
     }
 
+    /// Whether its point has been deleted since it was found.
+    pub(crate) async fn has_expired(&self, archive: &Archive) -> Result<bool> {
+        Ok(archive.points(&self.folder).await?.iter().all(|name| name.time != self.time))
+    }
+
     /// Starts again if a point has expired or was replaced meanwhile.
     async fn read(archive: &Archive, folder: &Folder, at: Time) -> Result<Option<Self>> {
         let mut missed = None;

@@ -71,6 +71,8 @@ fn all_up_to_the_last_interval_outlasts_the_loss_of_all_servers_under_load() {
     caller.expect("CONSUMER.INFO.R.C", &Value::Null);
 
     let single = super::Origin::start_with("jetstream { store_dir: store }");
+    let refused = archive.run(&format!("restore --server {} --account A --stream R", single.server.url()), 1);
+    assert!(refused.contains("add --replicas 1"), "{refused}");
     archive.run(&format!("restore --server {} --account A --replicas 1", single.server.url()), 0);
     let mut caller = Caller::new(single.server.requester());
     assert!(count_numbers(&mut caller, "R") >= covered);

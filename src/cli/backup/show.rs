@@ -79,7 +79,15 @@ pub(super) async fn verify(archive: &Rc<Archive>, catalog: &Catalog) -> Result<(
         }
         Ok(format!("sound: {}", summary(found)))
     };
-    let each = async |found| progress.tell(found, read(found).await);
+    let each = async |found| {
+        let outcome = read(found).await;
+        let has_expired =
+            outcome.is_err() && found.standing == Standing::Deleted && found.has_expired(archive).await == Ok(true);
+        progress.tell(
+            found,
+            if has_expired { Ok("it was deleted, and has expired meanwhile".to_owned()) } else { outcome },
+        );
+    };
     stream::iter(catalog.streams()).for_each_concurrent(STREAMS_MAX, each).await;
     progress.end()
 }

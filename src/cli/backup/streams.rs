@@ -20,6 +20,7 @@ use crate::cli::remote::error::{Cause, Error, Result, retry};
 use crate::cli::remote::restore::Restore;
 use crate::jetstream::add_reply;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
+use crate::jetstream::api::errors::REPLICAS_NOT_SUPPORTED;
 use crate::jetstream::api::time::WireTime;
 use crate::storage::log::Message;
 use crate::storage::shared::Item;
@@ -105,7 +106,11 @@ async fn restore(
         (None, Ok(_)) => Restore::begin(client, &point.name, &config, limit).await.map(Some),
         (None, Err(error)) => Err(error.clone()),
     };
-    let Some(mut restore) = retry(&begin).await? else {
+    let advise = |error: Error| match error.cause {
+        Cause::Refused(code) if code == REPLICAS_NOT_SUPPORTED.err_code => format!("{error}; add --replicas 1").into(),
+        _ => error,
+    };
+    let Some(mut restore) = retry(&begin).await.map_err(advise)? else {
         progress.bar.inc(Contents::bytes(found));
         return Ok(left_alone(found, setbacks));
     };
