@@ -4,7 +4,8 @@
 //! deleted, and its upload may land at any time. So the cluster *confirms* a writer after that has read the folder and captured the
 //! stream, and the time of the confirmation is the *rank* in the name of the point. A successor, or the mark of a deletion, is confirmed
 //! later. All readers pass over what comes [behind a higher rank](super::names::prevailing), so the order of uploads does not matter.
-//! Two confirmations may come from two clocks, so a successor first waits for as long as those may differ.
+//! Two confirmations may come from two clocks. So the first rank of a writer is raised by [`SKEW_NS`], and that of a mark by twice as much.
+//! Only two writers that begin within the actual difference of those clocks can then be taken in the wrong order.
 //!
 //! Streams go on without a meta leader, and so does their backup if their servers have written the last point. An *unconfirmed* point
 //! has the rank of its parent. Its writer reads the folder in each round, and writes a confirmed one as soon as it can.
@@ -16,8 +17,11 @@ use super::names::Protocol;
 use super::writer::{Context, Stream};
 use super::{Error, Result};
 use crate::base::clock::Time;
+use crate::storage::replication::calendar::TOLERANCE_NS;
 use crate::storage::shared::AssignmentVerdict;
 
+/// A server whose clock differs by more goes by that of the others.
+pub(super) const SKEW_NS: i64 = TOLERANCE_NS as i64;
 /// Enough for the election of a meta leader, and for a server that was held up to hear of it.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

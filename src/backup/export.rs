@@ -17,7 +17,7 @@ use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use crate::storage::log::{Message, StreamId};
-use crate::storage::shared::{AssignmentVerdict, Description, Gaps, Identity, Item, Tie};
+use crate::storage::shared::{AssignmentVerdict, ClusterView, Description, Gaps, Identity, Item, Tie};
 use crate::storage::store::Hold;
 use crate::storage::stream::{Live, Stamp, State};
 
@@ -95,8 +95,8 @@ pub(crate) struct SourceState {
     pub(crate) existing: Existing,
     /// The meta group and its term, if this server knows all streams because it leads that.
     pub(crate) meta_lead: Option<(Place, u64)>,
-    /// By how much the clocks of its servers may differ.
-    pub(crate) skew_max: Duration,
+    /// `None` for a store without a cluster.
+    pub(crate) cluster: Option<ClusterView>,
 }
 
 /// What a server knows of the streams that its source has. One server of each knows all.
@@ -120,6 +120,8 @@ pub(crate) struct Listed {
     pub(crate) term: Option<u64>,
     pub(crate) protocol: Protocol,
     pub(crate) identity: Identity,
+    /// When it was created or restored.
+    pub(crate) made_at: Time,
     /// Changes with the messages, the configuration, the consumers and the term. `None` unless the stream is served here.
     pub(crate) fingerprint: Option<u64>,
     /// No server is known to serve it, as during a start or an election. Not while it is restored.

@@ -146,9 +146,9 @@ impl PointKind {
 
 impl PointName {
     /// One without a parent that follows `last`, whatever the clock of its writer has said.
-    pub(super) fn after(last: Option<Self>, time: Time, confirmed_at: Time, kind: PointKind) -> Self {
+    pub(super) fn after(last: Option<Self>, time: Time, rank: Time, kind: PointKind) -> Self {
         let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + 1));
-        Self { time: time.max(time_min), rank: confirmed_at.max(rank_min), parent: 0, kind }
+        Self { time: time.max(time_min), rank: rank.max(rank_min), parent: 0, kind }
     }
 
     /// The reverse of [`Folder::point`], for the last part of a path.

@@ -15,6 +15,7 @@ use super::thread::{Progress, Shared};
 use super::unserved::Unserved;
 use super::writer::{Chain, Context, Stream, Written, describe};
 use super::{Error, Result, expiry, now};
+use crate::base::clock::Time;
 
 /// Streams that are written at once.
 const STEPS_MAX: usize = 32;
@@ -44,6 +45,8 @@ pub(super) struct Scheduler<'a> {
     sweeps: Sweeps,
     /// When the listing of the last round began.
     listed_at: Instant,
+    /// The same by the calendar.
+    listed_time: Time,
     /// That of the round before. A stream that has come here since may have missed the last one.
     listed_before: Instant,
     /// A shard tells that a replica has lost its leader, who may have left its point unfinished.
@@ -127,6 +130,7 @@ impl<'a> Scheduler<'a> {
             retries,
             sweeps,
             listed_at,
+            listed_time: now(),
             listed_before: listed_at,
             leader_lost: Arc::default(),
             unserved: Unserved::default(),
@@ -153,11 +157,13 @@ impl<'a> Scheduler<'a> {
                     [round_at, next_listing, self.next_audit] = [Instant::now(); 3];
                     None
                 }
-                () = self.leader_lost.notified() => Some(POLL_INTERVAL),
+                () = self.leader_lost.notified() => {
+                    self.shared.count_leader_loss();
+                    Some(POLL_INTERVAL)
+                }
                 Some(step) = self.steps.join_next() => self.end_step(step.expect("no step is aborted")),
                 has_failed = self.sweeps.end_next(self.shared) => {
-                    let is_behind = self.sweeps.covered(self.listed_before).is_some_and(|at| at < self.listed_at);
-                    has_failed.then_some(RETRY_INTERVAL).or(is_behind.then_some(POLL_INTERVAL))
+                    has_failed.then_some(RETRY_INTERVAL).or(self.sweeps.is_behind(self.listed_at).then_some(POLL_INTERVAL))
                 }
             };
             if let Some(delay) = relist_in {
@@ -177,7 +183,7 @@ impl<'a> Scheduler<'a> {
     /// Between two rounds it is only for what has failed or was not served, and the changes of other streams wait. Returns how soon
     /// another listing is needed for a stream that may come to be served here.
     async fn list(&mut self, is_round: bool) -> Result<Option<Duration>> {
-        let begun = Instant::now();
+        let (begun, begun_time) = (Instant::now(), now());
         if self.context.is_doubted.get() || self.next_audit <= begun {
             self.audit().await?;
         }
@@ -194,7 +200,7 @@ impl<'a> Scheduler<'a> {
                 for listed in page {
                     let state = sources.iter().find(|state| state.source.protocol == listed.protocol);
                     awaits_source |= state.is_none();
-                    let Some(SourceState { source, skew_max, .. }) = state else { continue };
+                    let Some(SourceState { source, .. }) = state else { continue };
                     let Listed { identity, place, term, .. } = &listed;
                     let stream = Stream {
                         folder: Folder::new(source, &identity.account, &identity.name, identity.id),
@@ -202,7 +208,6 @@ impl<'a> Scheduler<'a> {
                         shard,
                         place: *place,
                         term: *term,
-                        outranks_at: Instant::now() + *skew_max,
                     };
                     all.push((stream, listed));
                 }
@@ -210,15 +215,24 @@ impl<'a> Scheduler<'a> {
             }
         }
         if is_round {
-            self.listed_before = std::mem::replace(&mut self.listed_at, begun);
+            (self.listed_before, self.listed_at, self.listed_time) = (self.listed_at, begun, begun_time);
         }
-        let folders = || all.iter().map(|(stream, listed)| (&stream.folder, listed));
-        self.unserved.review(self.shared, folders(), self.listed_before);
-        let here = Vec::from_iter(folders().map(|(folder, _)| folder));
+        let clusters = Vec::from_iter(sources.iter().filter_map(|state| state.cluster.clone()));
+        let lacks_meta_leader = clusters.iter().any(|cluster| !cluster.has_meta_leader);
+        self.shared.set_clusters(clusters);
+        let here = Vec::from_iter(all.iter().map(|(stream, _)| &stream.folder));
         self.sweeps.begin(&self.context, sources, [begun, self.listed_at], &here);
+        // Streams that are younger than the round wait for the next, or a steady churn would keep this one from ending.
+        all.retain(|(Stream { folder, .. }, listed)| {
+            is_round
+                || listed.made_at <= self.listed_time
+                || self.streams.contains_key(folder)
+                || self.unserved.has(folder)
+        });
+        self.unserved.review(self.shared, all.iter().map(|(stream, it)| (&stream.folder, it)), self.listed_before);
         self.take_streams(all, full_requests > 0);
         self.shared.take_full_requests(full_requests);
-        let must_retry = awaits_source || self.unserved.failure.is_some();
+        let must_retry = awaits_source || lacks_meta_leader || self.unserved.failure.is_some();
         Ok(self.unserved.covered().map(|_| POLL_INTERVAL).or(must_retry.then_some(RETRY_INTERVAL)))
     }
 
@@ -257,7 +271,8 @@ impl<'a> Scheduler<'a> {
                 Some(known) => {
                     let known = Tracked { fingerprint, wants_full: wants_full || known.wants_full, ..known };
                     let is_same = (known.stream.place, known.stream.term) == (stream.place, stream.term);
-                    if is_same { known } else { Tracked { stream, is_stale: true, ..known } }
+                    let covered = known.covered.min(self.listed_before);
+                    if is_same { known } else { Tracked { stream, covered, is_stale: true, ..known } }
                 }
                 None => Tracked {
                     stream,
@@ -314,15 +329,15 @@ impl<'a> Scheduler<'a> {
     fn end_step(&mut self, (folder, outcome): (Folder, Outcome)) -> Option<Duration> {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
         self.retries -= usize::from(tracked.failure.is_some());
-        tracked.wants_full &= !outcome.was_full;
         tracked.saved = outcome.chain.fingerprint();
         (tracked.chain, tracked.covered) = (Some(outcome.chain), outcome.covered.unwrap_or(tracked.covered));
-        tracked.compare(self.listed_at);
         let is_gone = outcome.failure == Some(Error::Gone);
-        if !std::mem::replace(&mut tracked.was_gone, is_gone) && is_gone && !outcome.was_full {
+        if !std::mem::replace(&mut tracked.was_gone, is_gone) && is_gone {
             (tracked.is_busy, tracked.failure) = (false, None);
             return Some(POLL_INTERVAL);
         }
+        tracked.wants_full &= !outcome.was_full;
+        tracked.compare(self.listed_at);
         let failure = outcome.failure.map(|error| format!("{}: {error}", describe(&tracked.stream.identity)));
         let new_pause = if failure.is_some() { MERGE_PAUSE_STEPS } else { 0 };
         tracked.merge_pause = tracked.merge_pause.checked_sub(1).unwrap_or(new_pause);
@@ -372,9 +387,6 @@ async fn step(
     outcome: &mut Outcome,
 ) -> Result<()> {
     let chain = &mut outcome.chain;
-    if stream.outranks_at > Instant::now() {
-        tokio::time::sleep_until(stream.outranks_at.into()).await;
-    }
     if !chain.is_loaded {
         chain.load(context, stream).await?;
     }

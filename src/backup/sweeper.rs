@@ -10,6 +10,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::archive::Archive;
 use super::catalog::REQUESTS_MAX;
+use super::confirmation::SKEW_NS;
 use super::export::{Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::writer::Context;
@@ -18,6 +19,8 @@ use crate::base::clock::Time;
 
 /// After a change. The second finds a stream that no round has seen, and whose first point was under way when it was deleted.
 const LISTINGS: u8 = 2;
+/// Folders that one run deletes. New marks wait for it.
+const DELETIONS_MAX: usize = 256;
 
 /// What a listing has found out about a source.
 #[derive(Clone)]
@@ -28,7 +31,6 @@ pub(super) struct Inventory {
     pub(super) round_at: Instant,
     /// As in [`SourceState`](super::export::SourceState).
     pub(super) meta_lead: Option<(Place, u64)>,
-    pub(super) skew_max: Duration,
 }
 
 /// That of one source.
@@ -46,7 +48,7 @@ pub(super) struct Sweeper {
 /// A folder without a stream.
 #[derive(Debug)]
 struct Suspect {
-    /// A listing from then on decides: the folder may be newer than an earlier one, and the mark has to outrank its last writer.
+    /// A listing from then on decides. The folder may be newer than an earlier one.
     due: Instant,
     /// That of [`Sweeper::covered`] when it was found.
     covered: Option<Instant>,
@@ -58,11 +60,20 @@ impl Sweeper {
         self.suspects.values().map(|suspect| suspect.covered).min().unwrap_or(self.round_at)
     }
 
+    /// Whether a folder is to be deleted.
+    pub(super) fn has_expired(&self, retention_ns: i64) -> bool {
+        self.expired(now() - retention_ns).next().is_some()
+    }
+
+    fn expired(&self, cutoff: Time) -> impl Iterator<Item = &Folder> {
+        self.gone.iter().filter(move |(_, mark)| mark.time <= cutoff).map(|(folder, _)| folder)
+    }
+
     /// Makes no request unless the existing streams have lately been replaced, or a folder expires.
     pub(super) async fn run(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
         let (archive, &Inventory { ref existing, listed_at, meta_lead, .. }) = (&context.archive, inventory);
         if self.round_at < Some(inventory.round_at) {
-            self.find_suspects(archive, source, inventory).await?;
+            self.find_suspects(context, source, inventory).await?;
         }
         self.suspects.retain(|folder, _| !existing.contains(folder));
         let due = self.suspects.iter().filter(|(_, suspect)| suspect.due <= listed_at);
@@ -78,33 +89,50 @@ impl Sweeper {
             archive.delete(&[folder.point(*mark)]).await?;
             self.gone.remove(&folder.clone());
         }
-        let cutoff: Time = now() - context.retention_ns;
-        for folder in Vec::from_iter(self.gone.iter().filter(|(_, mark)| mark.time <= cutoff).map(|(it, _)| it.clone()))
-        {
+        self.delete_expired(context, meta_lead).await
+    }
+
+    async fn delete_expired(&mut self, context: &Context, meta_lead: Option<(Place, u64)>) -> Result<()> {
+        let cutoff = now() - context.retention_ns;
+        let expired = Vec::from_iter(self.expired(cutoff).take(DELETIONS_MAX).cloned());
+        let each = async |folder| -> Result<_> {
             // A restored volume may have brought it back for a while, under another meta leader.
             let mark = mark(context, &folder, meta_lead).await?;
             if mark.time <= cutoff {
-                delete(archive, &folder, mark).await?;
-                self.gone.remove(&folder);
-            } else {
-                self.gone.insert(folder, mark);
+                delete(&context.archive, &folder, mark).await?;
+            }
+            Ok((folder, mark))
+        };
+        let (mut outcomes, mut failure) = (stream::iter(expired).map(each).buffer_unordered(REQUESTS_MAX), None);
+        while let Some(outcome) = outcomes.next().await {
+            match outcome {
+                Ok((folder, mark)) if mark.time <= cutoff => _ = self.gone.remove(&folder),
+                Ok((folder, mark)) => _ = self.gone.insert(folder, mark),
+                Err(error) => failure = Some(error),
             }
         }
-        Ok(())
+        failure.map_or(Ok(()), Err)
     }
 
-    async fn find_suspects(&mut self, archive: &Archive, source: &Source, inventory: &Inventory) -> Result<()> {
-        let &Inventory { ref existing, listed_at, round_at, skew_max, .. } = inventory;
+    async fn find_suspects(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
+        let (archive, &Inventory { ref existing, listed_at, round_at, .. }) = (&context.archive, inventory);
         if !Rc::ptr_eq(&self.existed, existing) {
             self.listings_due = LISTINGS;
         }
         if self.listings_due > 0 {
+            // An archive that was set back lacks the latest mark, and the next one would hide that.
+            if let Some((folder, mark)) = self.gone.iter().max_by_key(|(_, mark)| mark.time)
+                && !archive.has(&folder.point(*mark)).await?
+            {
+                context.is_doubted.set(true);
+                self.gone.clear();
+            }
             let folders = HashSet::<Folder>::from_iter(archive.folders(source).await?);
             // The first point of a backup may still be under way. Most streams have no tier.
             let deleted = self.existed.iter().filter(|folder| !source.is_of_tiers || folders.contains(folder));
             let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
-            for (folder, seen_at) in all.filter(|(it, _)| !existing.contains(it) && !self.gone.contains_key(it)) {
-                let suspect = Suspect { due: seen_at + skew_max, covered: self.round_at };
+            for (folder, due) in all.filter(|(it, _)| !existing.contains(it) && !self.gone.contains_key(it)) {
+                let suspect = Suspect { due, covered: self.round_at };
                 self.suspects.entry(folder.clone()).or_insert(suspect);
             }
             self.listings_due -= 1;
@@ -120,14 +148,14 @@ async fn mark(context: &Context, folder: &Folder, meta_lead: Option<(Place, u64)
     let last = prevailing(&archive.points(folder).await?).pop();
     let time = now();
     // A meta leader that has been replaced does not know the latest streams.
-    let confirmed_at = match meta_lead {
+    let rank = match meta_lead {
         Some((place, term)) => ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await?,
         None => time,
     };
     if let Some(mark) = last.filter(|name| name.kind == PointKind::Deleted) {
         return Ok(mark);
     }
-    let mark = PointName::after(last, time, confirmed_at, PointKind::Deleted);
+    let mark = PointName::after(last, time, rank + 2 * SKEW_NS, PointKind::Deleted);
     archive.create_folder(folder).await?;
     archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
     Ok(mark)

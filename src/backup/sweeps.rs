@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use tokio::task::JoinSet;
 
-use super::export::{Existing, SourceState, Version};
+use super::export::{Existing, Place, SourceState, Version};
 use super::names::{Folder, Source};
 use super::sweeper::{Inventory, Sweeper};
 use super::thread::Shared;
@@ -16,7 +16,7 @@ use super::{Error, Result};
 #[derive(Default)]
 pub(super) struct Sweeps {
     sources: HashMap<Source, Swept>,
-    under_way: JoinSet<(Source, Sweeper, Result<()>)>,
+    under_way: JoinSet<Ended>,
     version: Option<Version>,
 }
 
@@ -24,12 +24,24 @@ pub(super) struct Sweeps {
 struct Swept {
     /// `None` while another server knows all streams.
     existing: Option<Rc<HashSet<Folder>>>,
+    /// What the sweeper has found out holds only while this stays.
+    meta_lead: Option<(Place, u64)>,
     /// `None` before its first sweep, and during one.
     sweeper: Option<Sweeper>,
     /// See [`Sweeper::covered`].
     covered: Option<Instant>,
+    has_expired: bool,
     is_busy: bool,
     failure: Option<String>,
+}
+
+/// Of one sweep.
+struct Ended {
+    source: Source,
+    meta_lead: Option<(Place, u64)>,
+    sweeper: Sweeper,
+    has_expired: bool,
+    outcome: Result<()>,
 }
 
 impl Sweeps {
@@ -47,10 +59,13 @@ impl Sweeps {
         here: &[&Folder],
     ) {
         let (mut former, version) = (std::mem::take(&mut self.sources), self.version.take());
-        for SourceState { source, existing, meta_lead, skew_max } in sources {
+        for SourceState { source, existing, meta_lead, .. } in sources {
             let mut swept = former.remove(&source).unwrap_or_default();
+            if swept.meta_lead != meta_lead {
+                swept = Swept { meta_lead, existing: swept.existing, is_busy: swept.is_busy, ..Swept::default() };
+            }
             match existing {
-                Existing::Unknown => (swept.existing, swept.covered, swept.failure) = (None, None, None),
+                Existing::Unknown => swept.existing = None,
                 Existing::Unchanged => self.version = version,
                 Existing::Here => {
                     let folders = here.iter().filter(|it| it.source == source).map(|it| (*it).clone()).collect();
@@ -66,12 +81,13 @@ impl Sweeps {
             if let Some(existing) = swept.existing.clone()
                 && !std::mem::replace(&mut swept.is_busy, true)
             {
-                let inventory = Inventory { existing, listed_at, round_at, meta_lead, skew_max };
+                let inventory = Inventory { existing, listed_at, round_at, meta_lead };
                 let (context, source) = (context.clone(), source.clone());
                 let mut sweeper = swept.sweeper.take().unwrap_or_default();
                 self.under_way.spawn_local(async move {
                     let outcome = sweeper.run(&context, &source, &inventory).await;
-                    (source, sweeper, outcome)
+                    let has_expired = sweeper.has_expired(context.retention_ns);
+                    Ended { source, meta_lead, sweeper, has_expired, outcome }
                 });
             }
             self.sources.insert(source, swept);
@@ -87,9 +103,13 @@ impl Sweeps {
     /// Waits until one ends, for ever if none is under way. Returns whether it has failed.
     pub(super) async fn end_next(&mut self, shared: &Shared) -> bool {
         let Some(ended) = self.under_way.join_next().await else { return std::future::pending().await };
-        let (source, sweeper, outcome) = ended.expect("no sweep is aborted");
+        let Ended { source, meta_lead, sweeper, has_expired, outcome } = ended.expect("no sweep is aborted");
         let Some(swept) = self.sources.get_mut(&source) else { return false };
-        (swept.covered, swept.sweeper, swept.is_busy) = (sweeper.covered(), Some(sweeper), false);
+        swept.is_busy = false;
+        if swept.meta_lead != meta_lead {
+            return false;
+        }
+        (swept.covered, swept.has_expired, swept.sweeper) = (sweeper.covered(), has_expired, Some(sweeper));
         // The next meta leader takes the work over.
         let error = outcome.err().filter(|error| *error != Error::Gone);
         swept.failure = error.map(|error| shared.note_failure(error.to_string()));
@@ -103,6 +123,12 @@ impl Sweeps {
             .filter(|swept| swept.existing.is_some())
             .map(|swept| swept.covered.unwrap_or(unknown))
             .min()
+    }
+
+    /// Whether something is left to do for the round that began at that time.
+    pub(super) fn is_behind(&self, round_at: Instant) -> bool {
+        let mut known = self.sources.values().filter(|swept| swept.existing.is_some());
+        known.any(|swept| swept.has_expired || swept.covered < Some(round_at))
     }
 
     pub(super) fn failures(&self) -> impl Iterator<Item = &String> {

@@ -18,6 +18,7 @@ use crate::config::backup::Options;
 use crate::config::queues::Policies;
 use crate::config::values::duration;
 use crate::io::disk::encryption::Keys;
+use crate::storage::shared::ClusterView;
 
 /// Between two lines about failures.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -72,6 +73,10 @@ pub(crate) struct Report {
     /// One that has not been made good, and when the last of all was.
     pub(crate) failure: Option<String>,
     pub(crate) failed_at: u64,
+    /// As of the last listing.
+    pub(crate) clusters: Vec<ClusterView>,
+    /// Rises when a replica here loses its leader. A stream that changes servers during a round may elude all of them.
+    pub(crate) leader_losses: u64,
 }
 
 /// What the thread shares with the handle.
@@ -101,6 +106,8 @@ struct State {
     warned_at: Option<Instant>,
     /// For all messages to be written again.
     full_requests: u64,
+    clusters: Vec<ClusterView>,
+    leader_losses: u64,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -187,6 +194,8 @@ impl Archiver {
             failures: state.failures,
             failure: state.failure.clone(),
             failed_at: since_begun(state.failed_at),
+            clusters: state.clusters.clone(),
+            leader_losses: state.leader_losses,
         })
     }
 }
@@ -244,6 +253,8 @@ impl Shared {
             failed_at: begun,
             warned_at: None,
             full_requests: 0,
+            clusters: Vec::new(),
+            leader_losses: 0,
         };
         Self { duty, begun, state: Mutex::new(state), traffic: Arc::default(), requested: Notify::new() }
     }
@@ -262,6 +273,14 @@ impl Shared {
 
     pub(super) fn take_full_requests(&self, count: u64) {
         lock(&self.state).full_requests -= count;
+    }
+
+    pub(super) fn set_clusters(&self, clusters: Vec<ClusterView>) {
+        lock(&self.state).clusters = clusters;
+    }
+
+    pub(super) fn count_leader_loss(&self) {
+        lock(&self.state).leader_losses += 1;
     }
 
     /// Counts and logs a failure, and hands its text back.

@@ -63,6 +63,10 @@ impl Unserved {
         }
     }
 
+    pub(super) fn has(&self, folder: &Folder) -> bool {
+        self.streams.contains_key(folder)
+    }
+
     /// The earliest time of those that are awaited.
     pub(super) fn covered(&self) -> Option<Instant> {
         let covered = |standing: &Standing| match standing {

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
 use super::base::Base;
-use super::confirmation::confirm;
+use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
 use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
@@ -55,8 +55,6 @@ pub(super) struct Stream {
     pub(super) place: Place,
     /// See [`Listed::term`](super::export::Listed::term).
     pub(super) term: Option<u64>,
-    /// From then on, a [confirmation](super::confirmation) outranks those of all earlier leaders.
-    pub(super) outranks_at: Instant,
 }
 
 /// Where the backup of a stream stands.
@@ -68,6 +66,8 @@ pub(super) struct Chain {
     newest: Option<PointName>,
     /// The time of the last complete one.
     complete_at: Option<Time>,
+    /// It has written a confirmed point since the stream has come to be served here.
+    has_taken_over: bool,
     base: Option<Base>,
     /// Then the base only tells whether the stream has lost changes.
     has_former_key: bool,
@@ -243,7 +243,8 @@ impl Chain {
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
         let confirmed_at = confirm(context, stream, own.is_some()).await?;
-        let mut name = PointName::after(self.newest, time, confirmed_at.unwrap_or(0), PointKind::Partial);
+        let rank = confirmed_at.map_or(0, |time| if self.has_taken_over { time } else { time + SKEW_NS });
+        let mut name = PointName::after(self.newest, time, rank, PointKind::Partial);
         if let Some(parent) = own.filter(|_| confirmed_at.is_none()) {
             let is_unchanged = self.archived_fingerprint() == Some(fingerprint);
             (name.rank, self.is_loaded) = (parent.rank, false);
@@ -322,6 +323,7 @@ impl Chain {
         if is_complete && self.newest.is_some() {
             self.expires_at.get_or_insert(expiry::due(time, context.retention_ns));
         }
+        self.has_taken_over |= confirmed_at.is_some();
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
         (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live)), false);
         Ok(Written { covered: is_complete.then_some(begun), failure })

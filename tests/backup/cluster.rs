@@ -179,7 +179,8 @@ fn a_backup_on_request_waits_for_the_mark_of_a_deletion_and_for_a_stream_that_is
     (0..3).for_each(|server| cluster.kill(server));
     cluster.restart(holder);
     let now = run_within(ELECTION, &["backup", "now", "--server", &format!("SYS:x@{}", cluster[holder].addr())], &[]);
-    assert_eq!((now.code, &archive.list()[1]["messages"]), (Some(0), &json!(1)), "{}", now.stderr);
+    assert!(now.stdout.contains("complete"), "{}", now.stderr);
+    assert_eq!(archive.list()[1]["messages"], 1);
 }
 
 /// For [`placed_on`].
@@ -209,7 +210,13 @@ fn a_server_that_is_cut_off_goes_on_with_its_streams_but_brings_no_deleted_one_b
     cluster.caller(1).expect("STREAM.DELETE.S", &Value::Null);
     create(&cluster, "S", 1);
     (2..=3).for_each(|seq| _ = cluster.caller(1).store("S", &seq.to_string()));
-    back_up(&cluster[1]);
+    let without_one = try_back_up(&cluster[1], &[]);
+    assert!(
+        without_one.code == Some(1) && without_one.stderr.contains("n0: it has not answered"),
+        "{}",
+        without_one.stderr
+    );
+    assert_eq!(without_one.stdout.matches("complete").count(), 2);
 
     (1..3).for_each(|server| cluster.kill(server));
     cluster.restart(0);
@@ -322,6 +329,7 @@ fn a_new_leader_does_not_wait_for_the_interval_with_what_the_former_one_has_left
     cluster.caller(0).expect("STREAM.CREATE.S", &json!({"name": "S", "num_replicas": 3}));
     cluster.make_leader("S", 0);
     cluster.caller(0).store("S", "1");
+    assert!(try_back_up(&cluster[1], &[]).stdout.contains("n1: complete") && archive.list().is_empty());
     cluster.make_leader("S", 1);
     wait_until("it is written", ELECTION, || archive.list().first().is_some_and(|it| it["messages"] == 1));
     // Without a change too: the former leader may be uploading one that was undone since.

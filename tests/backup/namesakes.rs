@@ -155,3 +155,15 @@ fn a_first_point_that_lands_behind_the_deletion_of_its_stream_does_not_bring_tha
     copy_contents(on_its_way.dir.path(), archive.dir.path());
     assert_eq!(archive.list()[0]["deleted"], true);
 }
+
+#[test]
+fn a_mark_that_the_archive_has_lost_is_written_again() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let before = archive.objects("points");
+    origin.delete("S");
+    (0..2).for_each(|_| back_up(&origin.server));
+    archive.objects("points").iter().filter(|it| !before.contains(it)).for_each(|it| fs::remove_file(it).unwrap());
+    assert_eq!(archive.list()[0]["deleted"], false);
+    back_up(&origin.server);
+    assert_eq!(archive.list()[0]["deleted"], true);
+}

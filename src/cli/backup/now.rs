@@ -1,5 +1,6 @@
 //! `leat backup now`: asks all servers, in the system account, and follows each until it has written what it had.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
@@ -21,6 +22,11 @@ use crate::wire::client::OwnedMessage;
 const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
 const NEXT_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A message that moves between two streams can elude both points of one round. By the next its target has it.
+const ROUNDS_MIN: usize = 2;
+/// Further ones wait for a round without a change of leader, so long after each other.
+const ROUNDS_MAX: usize = 10;
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
 struct Answer {
@@ -40,40 +46,85 @@ struct Refusal {
     description: String,
 }
 
-/// Of one server.
-struct Done {
-    /// Those that it has uploaded meanwhile.
-    bytes: u64,
-    left_out_streams: usize,
+/// How far one server has come.
+struct Backup {
+    server: Server,
+    /// Its first answer in this round, or why it takes no further part.
+    asked: Result<Report>,
+    /// Of all rounds.
+    uploaded_bytes: u64,
+    /// Its last answer in the last round that it has ended.
+    ended: Option<Report>,
 }
 
 pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
     let client = Client::connect(login.endpoint(BACKUP)?, &login.inbox_prefix).await?;
-    let (mut failures, mut written) = (Vec::new(), Vec::new());
-    for answer in ask_all(&client, is_full).await? {
-        let server = answer.server.clone();
-        written.push((server, follow(&client, answer, is_full).await));
+    let mut all = Vec::from_iter(ask_all(&client, is_full).await?.into_iter().map(Backup::new));
+    let mut failures = Vec::new();
+    for round in 1..=ROUNDS_MAX {
+        let obstacle = end_round(&client, &mut all, is_full && round == 1).await;
+        if let Some(obstacle) = obstacle.filter(|_| is_full && round == 1 || round == ROUNDS_MAX) {
+            failures.push(format!("{obstacle}, so something may be missing: run it again"));
+        }
+        let has_failed = !failures.is_empty() || all.iter().any(|it| it.asked.is_err()) || !silent(&all).is_empty();
+        if round >= ROUNDS_MIN && (obstacle.is_none() || has_failed) {
+            break;
+        }
+        if obstacle.is_some() {
+            sleep(ROUND_PAUSE).await;
+        }
+        for backup in all.iter_mut().filter(|backup| backup.asked.is_ok()) {
+            backup.asked = ask(&client, &backup.server, br#"{"now":true}"#).await.and_then(Answer::report);
+        }
     }
-    // A message that moves between two streams can elude both points of one round. By the next its target has it.
-    for (server, first) in written {
-        let second = async || follow(&client, ask(&client, &server, br#"{"now":true}"#).await?, false).await;
-        let both = match first {
-            Ok(Done { bytes, .. }) => second().await.map(|done| Done { bytes: bytes + done.bytes, ..done }),
-            failed => failed,
-        };
+    failures.extend(silent(&all).into_iter().map(|name| format!("{}: it has not answered", printable(name))));
+    for Backup { server, asked, uploaded_bytes, ended } in all {
         let name = printable(&server.name);
-        match both {
-            Ok(Done { bytes, left_out_streams }) => {
-                let but = match left_out_streams {
-                    0 => String::new(),
-                    streams => format!(" but for {} that it keeps and does not serve", count(streams as u64, "stream")),
-                };
-                let _ = writeln!(io::stdout(), "{name}: complete{but}, {} written", HumanBytes(bytes));
-            }
+        let but = match ended.map_or(0, |report| report.left_out_streams) {
+            0 => String::new(),
+            streams => format!(" but for {} that it keeps and does not serve", count(streams as u64, "stream")),
+        };
+        match asked {
+            Ok(_) => _ = writeln!(io::stdout(), "{name}: complete{but}, {} written", HumanBytes(uploaded_bytes)),
             Err(error) => failures.push(error.about(&name).text),
         }
     }
     if failures.is_empty() { Ok(()) } else { Err(failures.join("; ").into()) }
+}
+
+/// Waits for all servers. Returns why a stream or a deletion may have eluded them.
+async fn end_round(client: &Client, all: &mut [Backup], is_full: bool) -> Option<&'static str> {
+    for backup in all.iter_mut() {
+        let Ok(asked) = &backup.asked else { continue };
+        if let Err(error) = follow(client, &backup.server, asked, is_full).await {
+            backup.asked = Err(error);
+        }
+    }
+    let mut obstacle = None;
+    for backup in all {
+        let Ok(asked) = &backup.asked else { continue };
+        match ask(client, &backup.server, b"").await.and_then(Answer::report) {
+            Ok(report) => {
+                if report.leader_losses != asked.leader_losses {
+                    obstacle = Some("leaders have changed meanwhile");
+                } else if report.clusters.iter().any(|cluster| !cluster.has_meta_leader) {
+                    obstacle = Some("there is no meta leader");
+                }
+                backup.uploaded_bytes += report.uploaded_bytes.saturating_sub(asked.uploaded_bytes);
+                backup.ended = Some(report);
+            }
+            Err(error) => backup.asked = Err(error),
+        }
+    }
+    obstacle
+}
+
+/// The servers that others know of, and that have not answered.
+fn silent(all: &[Backup]) -> BTreeSet<&String> {
+    let clusters =
+        || all.iter().flat_map(|it| it.ended.as_ref().or(it.asked.as_ref().ok())).flat_map(|it| &it.clusters);
+    let heard = BTreeSet::from_iter(clusters().map(|cluster| &cluster.me).chain(all.iter().map(|it| &it.server.name)));
+    clusters().flat_map(|cluster| &cluster.members).filter(|name| !heard.contains(name)).collect()
 }
 
 async fn ask(client: &Client, server: &Server, body: &[u8]) -> Result<Answer> {
@@ -99,11 +150,10 @@ async fn ask_all(client: &Client, is_full: bool) -> Result<Vec<Answer>> {
     Some(all).filter(|all| !all.is_empty()).ok_or_else(nobody)
 }
 
-async fn follow(client: &Client, answer: Answer, is_full: bool) -> Result<Done> {
-    let server = answer.server.clone();
-    let (asked, spinner) = (answer.report()?, ProgressBar::new_spinner());
+async fn follow(client: &Client, server: &Server, asked: &Report, is_full: bool) -> Result<()> {
+    let spinner = ProgressBar::new_spinner();
     loop {
-        let report = ask(client, &server, b"").await?.report()?;
+        let report = ask(client, server, b"").await?.report()?;
         let bytes = report.uploaded_bytes.saturating_sub(asked.uploaded_bytes);
         match report.failure {
             _ if report.now < asked.now => return Err("its backup was switched off meanwhile".into()),
@@ -112,7 +162,7 @@ async fn follow(client: &Client, answer: Answer, is_full: bool) -> Result<Done> 
             _ if is_full && report.failures > asked.failures => {
                 return Err("it has failed meanwhile: see its log".into());
             }
-            _ if report.covered >= asked.now => return Ok(Done { bytes, left_out_streams: report.left_out_streams }),
+            _ if report.covered >= asked.now => return Ok(()),
             _ => spinner.set_message(format!(
                 "{} written, {} to go",
                 HumanBytes(bytes),
@@ -120,6 +170,12 @@ async fn follow(client: &Client, answer: Answer, is_full: bool) -> Result<Done> 
             )),
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl Backup {
+    fn new(answer: Answer) -> Self {
+        Self { server: answer.server.clone(), asked: answer.report(), uploaded_bytes: 0, ended: None }
     }
 }
 

@@ -143,7 +143,7 @@ use crate::shard;
 use crate::shard::service::{Admission, Interest, Outbox, RequestPath, Roster, ShardControl, Source};
 use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
-use crate::storage::shared::{AssignmentVerdict, Identity, MetaReplica, Places, SharedLog};
+use crate::storage::shared::{AssignmentVerdict, ClusterView, Identity, MetaReplica, Places, SharedLog};
 use crate::wire::mqtt;
 
 /// Of the cluster's subscriptions.
@@ -398,6 +398,11 @@ impl Cluster {
     pub(super) fn inventory(&self) -> Option<(u32, Option<(StreamId, Inventory<'_>)>)> {
         let knows_all = self.leader.is_some() && !self.succession.is_open(&self.directory, &self.peers);
         Some((self.peers.cluster?, self.meta.id().filter(|_| knows_all).map(|of| (of, self.directory.inventory()))))
+    }
+
+    pub(super) fn view(&self, server: &Server, log: &SharedLog) -> ClusterView {
+        let members = self.directory.members().map(|(_, record)| record.name.clone()).collect();
+        ClusterView { me: server.name.clone(), members, has_meta_leader: self.meta.has_leader(log) }
     }
 
     pub(super) fn check_assignment(&mut self, stream: Identity, answer: oneshot::Sender<AssignmentVerdict>) {

@@ -27,6 +27,14 @@ impl Home {
         Some(Identity { account: known.account, name: known.config.name, id })
     }
 
+    /// See [`Description::since`]. Also for a replica that is not served here.
+    pub(in crate::jetstream) fn made_at(&self, store: &Store, of: StreamId) -> Option<Time> {
+        match self.streams.get(of) {
+            Some(entry) => Some(entry.recorded.restored.unwrap_or(entry.created)),
+            None => KnownStream::decode(store.stream_meta(of)?).map(|known| known.restored.unwrap_or(known.created)),
+        }
+    }
+
     pub(in crate::jetstream) fn is_restoring(&self, of: StreamId) -> bool {
         self.streams.get(of).is_some_and(|entry| entry.recorded.is_restoring)
     }
@@ -57,7 +65,7 @@ impl Home {
         const PLAIN: &str = "plain strings and numbers always serialise";
         Some(Description {
             created: entry.shown_created(),
-            since: entry.recorded.restored.unwrap_or(entry.created),
+            since: self.made_at(&context.store, of)?,
             config: serde_json::to_vec(&self.archived_config(context, of)).expect(PLAIN),
             positions: serde_json::to_vec(&positions).expect(PLAIN),
             items: Box::new(consumers.chain(records.flatten())),

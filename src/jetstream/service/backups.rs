@@ -3,14 +3,14 @@
 use tokio::sync::oneshot;
 
 use super::JetStream;
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Time};
 use crate::base::server_id::ServerId;
 use crate::jetstream::cluster::Mode;
 use crate::jetstream::home::{Context, StoreView};
 use crate::shard::service::Outbox;
 use crate::storage::log::StreamId;
 use crate::storage::replication::Groups;
-use crate::storage::shared::{AssignmentVerdict, Description, Gaps, Identity, SharedLog, Tie};
+use crate::storage::shared::{AssignmentVerdict, ClusterView, Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::Store;
 
 /// The streams of a cluster, behind something that changes whenever one comes or goes.
@@ -24,6 +24,11 @@ impl JetStream {
     /// On the catalog's shard: the id of the cluster, and on its meta leader the replica of the meta group and the streams.
     pub(crate) fn cluster_for_backup(&self) -> Option<(u32, Option<(StreamId, Inventory<'_>)>)> {
         self.cluster.as_ref()?.inventory()
+    }
+
+    /// On the catalog's shard.
+    pub(crate) fn cluster_view(&self, log: &SharedLog) -> Option<ClusterView> {
+        Some(self.cluster.as_ref()?.view(&self.server, log))
     }
 
     /// On the catalog's shard: finds out whether a stream belongs on this server. Whoever has asked may have given up.
@@ -55,6 +60,10 @@ impl JetStream {
         let me = [ServerId::of(&self.server.name)];
         let voters = groups.members(of).map_or(&me[..], |members| &members.voters);
         self.homes[log].is_of_cluster(of).then(|| voters.iter().fold(0, |all, voter| all ^ voter.get()))
+    }
+
+    pub(crate) fn made_at(&self, log: usize, store: &Store, of: StreamId) -> Option<Time> {
+        self.homes[log].made_at(store, of)
     }
 
     pub(crate) fn is_restoring(&self, log: usize, of: StreamId) -> bool {

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::Xxh3;
@@ -20,7 +19,6 @@ use crate::base::clock::{Clock, Time};
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::{Pending, StreamId};
-use crate::storage::replication::calendar::TOLERANCE_NS;
 use crate::storage::shared::{AssignmentVerdict, Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store};
 use crate::storage::stream::{Lookup, Stamp};
@@ -35,8 +33,6 @@ const MESSAGE_BYTES: usize = 64;
 const DAMAGED_MAX: usize = 256;
 /// How often a task is tried that waits for a commit or a read.
 const POLL_NS: i64 = 1_000_000;
-/// A server whose clock differs by more goes by that of the others.
-const SKEW_MAX: Duration = Duration::from_nanos(TOLERANCE_NS);
 
 #[derive(Debug)]
 pub(super) struct Exports {
@@ -299,7 +295,7 @@ impl Services<'_> {
             source: Source::new(protocol, &log.store.log().store_id().0[..8]),
             existing: Existing::Here,
             meta_lead: None,
-            skew_max: Duration::ZERO,
+            cluster: None,
         };
         let lead_of = |of| Some((Place { instance: self.instance, log: 0, of }, log.groups.term(of)?));
         let of_jetstream = self.jetstream().and_then(|jetstream| {
@@ -314,7 +310,7 @@ impl Services<'_> {
                 Some((version, streams)) => Existing::Listed { version, streams: streams.collect() },
             };
             let source = Source::new(Protocol::JetStream, &cluster.to_be_bytes());
-            Some(SourceState { source, existing, meta_lead, skew_max: SKEW_MAX })
+            Some(SourceState { source, existing, meta_lead, cluster: jetstream.cluster_view(log) })
         });
         let of_streaming = self.streaming.and_then(|streaming| {
             if streaming.node_id().is_none() {
@@ -324,7 +320,7 @@ impl Services<'_> {
             let (source, meta_lead) = (Source::new(Protocol::Streaming, &cluster.to_be_bytes()), led.and_then(lead_of));
             // Each node has all channels.
             let existing = if meta_lead.is_some() { Existing::Here } else { Existing::Unknown };
-            Some(SourceState { source, existing, meta_lead, skew_max: SKEW_MAX })
+            Some(SourceState { source, existing, meta_lead, cluster: streaming.cluster_view(log) })
         });
         of_jetstream.into_iter().chain(of_streaming).collect()
     }
@@ -371,7 +367,11 @@ impl Services<'_> {
         let occasions = || [self.gaps(place).last_id().map(|id| id as u64), self.holder(place), term];
         let revision = revision.map(|revision| occasions().into_iter().flatten().fold(revision, |all, one| all ^ one));
         let fingerprint = revision.and_then(|revision| fingerprint(store, place.of, revision));
-        Some(Listed { place, term, protocol, identity, fingerprint, is_unserved, has_lost_quorum })
+        let made_at = match protocol {
+            Protocol::JetStream => self.jetstream()?.made_at(place.log, store, place.of)?,
+            Protocol::Streaming => identity.id as Time,
+        };
+        Some(Listed { place, term, protocol, identity, made_at, fingerprint, is_unserved, has_lost_quorum })
     }
 
     fn holder(&self, Place { log, of, .. }: Place) -> Option<u64> {

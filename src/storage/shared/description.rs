@@ -24,6 +24,15 @@ pub(crate) enum AssignmentVerdict {
     Unknown,
 }
 
+/// The cluster of a protocol, as one of its servers knows it.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct ClusterView {
+    /// The name of that server, and those of all.
+    pub(crate) me: String,
+    pub(crate) members: Vec<String>,
+    pub(crate) has_meta_leader: bool,
+}
+
 /// All of a stream but its messages.
 pub(crate) struct Description {
     pub(crate) created: Time,

@@ -76,6 +76,10 @@ impl MetaReplica {
         self.of.is_some_and(|of| log.groups.is_current(of))
     }
 
+    pub(crate) fn has_leader(&self, log: &SharedLog) -> bool {
+        self.of.is_some_and(|of| log.groups.leader(of).is_some())
+    }
+
     /// Gives up the lead, if there is a successor. Returns whether it does.
     pub(crate) fn step_down(&self, now: &Clock, log: &mut SharedLog, preferred: Option<ServerId>) -> bool {
         self.of.is_some_and(|of| log.groups.step_down(now, of, preferred).is_ok())

@@ -17,7 +17,7 @@ mod twins;
 
 pub(crate) use aside::{delete_set_aside, describe_superseded};
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
-pub(crate) use description::{AssignmentVerdict, Description, Identity, Item, Tie, TieKind};
+pub(crate) use description::{AssignmentVerdict, ClusterView, Description, Identity, Item, Tie, TieKind};
 pub(crate) use gaps::Gaps;
 pub(crate) use local::LocalValue;
 pub(crate) use log::SharedLog;

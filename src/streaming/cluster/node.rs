@@ -14,7 +14,7 @@ use crate::config::streaming::{Clustering, Options, is_node_id};
 use crate::shard::service::{Interest, Purpose, ServiceMessage, Subscription};
 use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event, Role};
-use crate::storage::shared::{MetaReplica, SharedLog, meta};
+use crate::storage::shared::{ClusterView, MetaReplica, SharedLog, meta};
 use crate::streaming::snapshot::NodeSnapshot;
 
 /// Between two hellos, and at least between two.
@@ -126,6 +126,11 @@ impl StreamingNode {
     /// Whether this is the node that clients are to reach.
     pub(in crate::streaming) fn serves(&self) -> bool {
         self.leader.is_some()
+    }
+
+    pub(in crate::streaming) fn view(&self, log: &SharedLog) -> ClusterView {
+        let (me, members) = (self.hello.name.clone(), self.nodes.members.clone());
+        ClusterView { me, members, has_meta_leader: self.meta.has_leader(log) }
     }
 
     /// Why the service group cannot count on it.

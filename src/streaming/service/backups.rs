@@ -2,7 +2,7 @@
 
 use super::Streaming;
 use crate::storage::log::StreamId;
-use crate::storage::shared::{Description, Identity, Item, SharedLog};
+use crate::storage::shared::{ClusterView, Description, Identity, Item, SharedLog};
 use crate::storage::store::Store;
 use crate::streaming::home::{channel_of, created_at};
 
@@ -11,6 +11,11 @@ impl Streaming {
     pub(crate) fn cluster_for_backup(&self, log: &SharedLog) -> Option<(u32, Option<StreamId>)> {
         let node = self.clustered.as_ref()?.node.as_ref()?;
         Some((node.cluster_id()?, node.meta.id().filter(|_| node.serves() && node.fault(log).is_none())))
+    }
+
+    /// On the first shard.
+    pub(crate) fn cluster_view(&self, log: &SharedLog) -> Option<ClusterView> {
+        Some(self.clustered.as_ref()?.node.as_ref()?.view(log))
     }
 
     /// With a revision if the channel is served here. The store shows all that changes.
