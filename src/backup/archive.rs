@@ -169,8 +169,8 @@ impl Archive {
         self.request(path, async { self.store.get(&path.into()).await?.bytes().await }).await.map(Vec::from)
     }
 
-    /// Some bytes of an object; fewer if it ends before.
-    pub(super) async fn part(&self, path: &str, range: Range<u64>) -> Result<Vec<u8>> {
+    /// Some bytes of an object, or fewer if it ends before; and the time from the first of them to the last.
+    pub(super) async fn part(&self, path: &str, range: Range<u64>) -> Result<(Vec<u8>, Duration)> {
         let begun = Instant::now();
         match self.request(path, self.download(path, range.clone())).await {
             // A range behind the end is refused like anything else.
@@ -184,18 +184,19 @@ impl Archive {
         }
     }
 
-    async fn download(&self, path: &str, range: Range<u64>) -> object_store::Result<Vec<u8>> {
+    async fn download(&self, path: &str, range: Range<u64>) -> object_store::Result<(Vec<u8>, Duration)> {
         let options = GetOptions { range: Some(range.clone().into()), ..GetOptions::default() };
         let answer = unless_stalled(self.store.get_opts(&path.into(), options)).await?;
+        let begun = Instant::now();
         // The library would read a file in tiny pieces.
         if self.directory.is_some() {
-            return unless_stalled(answer.bytes()).await.map(Vec::from);
+            return unless_stalled(answer.bytes()).await.map(|bytes| (bytes.into(), begun.elapsed()));
         }
         let (mut bytes, mut pieces) = (Vec::with_capacity((range.end - range.start) as usize), answer.into_stream());
         while let Some(piece) = unless_stalled(pieces.try_next()).await? {
             bytes.extend_from_slice(&piece);
         }
-        Ok(bytes)
+        Ok((bytes, begun.elapsed()))
     }
 
     /// Also returns whether it is sealed as new objects are.

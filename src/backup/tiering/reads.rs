@@ -20,7 +20,7 @@ use crate::backup::{Error, Result};
 use crate::storage::store::{ArchiveFault, ArchiveRead, ArchivedRun, Demand};
 use crate::storage::stream::Object;
 
-/// It is reported if a reader waits longer.
+/// It is reported if a reader waits longer. The read of an index fails then, for all who wait for it.
 const LATE: Duration = Duration::from_secs(30);
 /// Each takes about 8 KiB.
 const INDEXES_MAX: usize = 1024;
@@ -87,13 +87,11 @@ impl Reading {
     pub(super) async fn carry_out(mut self, context: Rc<Context>, reads: Rc<Reads>) -> ((usize, Place), Result<()>) {
         let mut gone_upto = self.read.object.last_seq;
         let (stream, demand, begun) = ((self.shard, self.place), self.read.demand, Instant::now());
-        let runs = self.runs(&context.archive, &reads.indexes, &mut gone_upto);
-        let runs = if demand == Demand::Single { runs.await } else { reads.window.admit(stream, runs).await };
-        let outcome = match runs {
-            Ok(runs) => {
+        let ticket = if demand == Demand::Single { None } else { Some(reads.window.enter(stream).await) };
+        let outcome = match self.runs(&context.archive, &reads.indexes, &mut gone_upto).await {
+            Ok((runs, transfer)) => {
+                ticket.into_iter().for_each(|ticket| reads.window.leave(ticket, transfer));
                 self.outcome = Ok(runs);
-                let late =
-                    || Error::Failed(format!("readers wait more than {} seconds for the archive", LATE.as_secs()));
                 (demand == Demand::Ahead || begun.elapsed() <= LATE).then_some(()).ok_or_else(late)
             }
             Err(error @ Error::Failed(_)) => Err(error),
@@ -108,8 +106,13 @@ impl Reading {
         (stream, outcome)
     }
 
-    /// The runs up to the first damaged one. Lowers `gone_upto` if only a part of the object is at fault.
-    async fn runs(&self, archive: &Archive, indexes: &Indexes, gone_upto: &mut u64) -> Result<Vec<ArchivedRun>> {
+    /// The runs up to the first damaged one, and how long their transfer has taken. Lowers `gone_upto` if only a part of the object is at fault.
+    async fn runs(
+        &self,
+        archive: &Archive,
+        indexes: &Indexes,
+        gone_upto: &mut u64,
+    ) -> Result<(Vec<ArchivedRun>, Duration)> {
         let ArchiveRead { folder, object, seqs, .. } = &self.read;
         let vault = Vault::of(folder)?;
         let (path, index) = (vault.path_of(object), indexes.of(object));
@@ -119,11 +122,12 @@ impl Reading {
             outcome => outcome,
         };
         let read_index = async || {
-            vault.index(&path, object.index_at, &mut part(object.index_at..object.end).await?).ok_or_else(damaged)
+            vault.index(&path, object.index_at, &mut part(object.index_at..object.end).await?.0).ok_or_else(damaged)
         };
-        let runs = index.get_or_try_init(read_index).await?.runs(seqs);
+        let index = tokio::time::timeout(LATE, index.get_or_try_init(read_index)).await.map_err(|_| late())?;
+        let runs = index?.runs(seqs);
         let ((last, first), (_, end)) = runs.first().zip(runs.last()).ok_or_else(damaged)?;
-        let mut bytes = part(first.start..end.end).await?;
+        let (mut bytes, transfer) = part(first.start..end.end).await?;
         let open = |(_, at): &(u64, std::ops::Range<u64>)| {
             vault.run(
                 &path,
@@ -132,8 +136,13 @@ impl Reading {
             )
         };
         *gone_upto = *last;
-        Some(Vec::from_iter(runs.iter().map_while(open))).filter(|sound| !sound.is_empty()).ok_or_else(damaged)
+        let sound = Vec::from_iter(runs.iter().map_while(open));
+        (!sound.is_empty()).then_some((sound, transfer)).ok_or_else(damaged)
     }
+}
+
+fn late() -> Error {
+    Error::Failed(format!("readers wait more than {} seconds for the archive", LATE.as_secs()))
 }
 
 impl Drop for Reading {
