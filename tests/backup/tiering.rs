@@ -174,6 +174,11 @@ fn erasures_that_follow_each_other_do_not_each_cost_a_copy_of_their_object() {
         large_and_small()[1] >= 2 && archive.objects("data").iter().all(is_whole)
     });
     assert_eq!(large_and_small(), [2, 2]);
+    let before = archive.objects("data");
+    origin.config.reload(&origin.server, &text(&archive, "1s"));
+    wait_until("a shorter retention ends the pause", TIMEOUT, || {
+        archive.objects("data").iter().any(|it| !before.contains(it))
+    });
 }
 
 #[test]

@@ -6,22 +6,34 @@
 
 use std::collections::HashSet;
 
-use super::Objects;
+use super::TierTask;
 use super::objects::Vault;
 use crate::backup::archive::{ATTEMPT_TIMEOUT, Archive};
+use crate::backup::export::{Place, Task, ask};
 use crate::backup::names::{PointKind, PointName};
+use crate::backup::writer::Context;
 use crate::backup::{Error, Result, now, object};
 use crate::storage::log::format::varint::{Reader, put};
 
 /// How often within a retention.
-pub(super) const ROUNDS: u32 = 4;
+const ROUNDS: i64 = 4;
+
+pub(super) fn round_ns(context: &Context) -> i64 {
+    context.retention_ns / ROUNDS
+}
 
 /// Returns whether somebody else was about to delete what is needed.
-pub(super) async fn collect(archive: &Archive, objects: &Objects, retention_ns: i64) -> Result<bool> {
+pub(super) async fn collect(context: &Context, (shard, place): (usize, Place)) -> Result<bool> {
+    let &Context { ref archive, ref shards, retention_ns, .. } = context;
+    let objects = ask(&**shards, shard, |answer| Task::Tier(TierTask::Objects(place, answer))).await?;
     let (vault, mut has_objected, mut marked) = (Vault::of(&objects.folder)?, false, HashSet::new());
     // An object of a later revision may be on its way.
     let is_garbage = |name: &(u64, u64)| name.0 <= objects.revision && !objects.names.contains(name);
     let marks = archive.points(&vault.folder).await?;
+    // A former leader still needs what its successor has replaced.
+    if objects.term.is_some() && !marks.is_empty() {
+        ask(&**shards, shard, |answer| Task::Confirm(place, objects.term, answer)).await?;
+    }
     for mark in &marks {
         match names_in(archive, &vault, *mark).await?.filter(|names| names.iter().all(is_garbage)) {
             Some(names) if mark.time > now() - retention_ns => {

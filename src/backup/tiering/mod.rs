@@ -33,12 +33,14 @@ use crate::storage::stream::TierFolder;
 pub(crate) enum TierTask {
     /// Where reads go from now on. Without that they fail. They wait for the first of these tasks.
     Attach(Option<ReadSender>),
-    /// The next page of the streams that have a policy or objects, behind that place.
-    Survey(Option<Place>, Arc<Policies>, Answer<(Vec<Surveyed>, Option<Place>)>),
+    /// The next page of the streams that have a policy or objects, behind that place. The number is `pause_ns`.
+    Survey(Option<Place>, Arc<Policies>, i64, Answer<(Vec<Surveyed>, Option<Place>)>),
     /// Answered when the stream has committed what it had decided; with `None` if it has no object to write.
     Plan {
         place: Place,
         keep: Keep,
+        /// The least time between two copies of an object for erasures.
+        pause_ns: i64,
         random: u64,
         prefers_successor: bool,
         answer: Answer<Option<(Plan, Hold)>>,
@@ -74,6 +76,8 @@ pub(crate) struct Led {
 pub(crate) struct Objects {
     pub(crate) folder: TierFolder,
     pub(crate) revision: u64,
+    /// That of its group, if it has one.
+    pub(crate) term: Option<u64>,
     /// By revision and random number.
     pub(crate) names: HashSet<(u64, u64)>,
 }

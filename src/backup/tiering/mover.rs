@@ -131,7 +131,9 @@ impl Mover<'_> {
         for shard in 0..shards.count() {
             let mut next = Some(None);
             while let Some(after) = next {
-                let task = |answer| Task::Tier(TierTask::Survey(after, self.policies.clone(), answer));
+                let task = |answer| {
+                    Task::Tier(TierTask::Survey(after, self.policies.clone(), garbage::round_ns(&self.context), answer))
+                };
                 let (page, more) = ask(shards, shard, task).await?;
                 for surveyed in page {
                     let folder = first_folder(sources.iter().map(|state| &state.source), &surveyed);
@@ -201,26 +203,19 @@ impl Mover<'_> {
         let collects = tracked.has_objects && tracked.collects_at <= Instant::now() && (is_even || !tracked.led.is_due);
         let prefers_successor = tracked.steps.is_multiple_of(3);
         self.steps.spawn_local(async move {
-            let (shard, place) = key;
-            let collect = async {
-                let objects =
-                    ask(&*context.shards, shard, |answer| Task::Tier(TierTask::Objects(place, answer))).await?;
-                Ok(Done::Garbage {
-                    has_objected: garbage::collect(&context.archive, &objects, context.retention_ns).await?,
-                })
-            };
+            let collect = async { Ok(Done::Garbage { has_objected: garbage::collect(&context, key).await? }) };
             (key, if collects { collect.await } else { write(&context, key, first, keep, prefers_successor).await })
         });
     }
 
     fn end_step(&mut self, (key, outcome): (Key, Result<Done>)) {
         let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
-        let failure =
-            outcome.as_ref().err().map(|error| self.shared.note_failure(format!("{}: {error}", tracked.name)));
+        // Its next leader takes the work over.
+        let error = outcome.as_ref().err().filter(|error| **error != Error::Gone);
+        let failure = error.map(|error| self.shared.note_failure(format!("{}: {error}", tracked.name)));
         tracked.failure = failure.map(|text| (text, Instant::now()));
         if let Ok(Done::Garbage { has_objected }) = outcome {
-            tracked.collects_at =
-                Instant::now() + Duration::from_nanos(self.context.retention_ns as u64) / garbage::ROUNDS;
+            tracked.collects_at = Instant::now() + Duration::from_nanos(garbage::round_ns(&self.context) as u64);
             if has_objected {
                 tracing::warn!(
                     "Tiering: objects of {} were to be deleted, and are kept: does a copy of this store run, or was a volume restored?",
@@ -279,8 +274,8 @@ async fn write(
     keep: Keep,
     prefers_successor: bool,
 ) -> Result<Done> {
-    let (shards, random) = (&*context.shards, fastrand::u64(..));
-    let task = |answer| Task::Tier(TierTask::Plan { place, keep, random, prefers_successor, answer });
+    let (shards, pause_ns, random) = (&*context.shards, garbage::round_ns(context), fastrand::u64(..));
+    let task = |answer| Task::Tier(TierTask::Plan { place, keep, pause_ns, random, prefers_successor, answer });
     let Some((mut plan, hold)) = ask(shards, shard, task).await? else { return Ok(Done::All) };
     let folder = match (plan.folder.take(), first) {
         (Some(folder), _) => folder,
@@ -317,7 +312,6 @@ async fn write(
         return Ok(Done::All);
     }
     context.archive.put_sealed(&vault.path_of(&plan.object), [packer.finish(&mut plan.object)?]).await?;
-    plan.pause_ns = context.retention_ns / i64::from(garbage::ROUNDS);
     let is_small = plan.is_small();
     let is_taken =
         ask(shards, shard, |answer| Task::Tier(TierTask::Commit(place, folder, Box::new(plan), answer))).await?;

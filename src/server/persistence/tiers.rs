@@ -26,6 +26,7 @@ pub(super) struct Tiers {
 struct Planning {
     place: Place,
     keep: Keep,
+    pause_ns: i64,
     random: u64,
     prefers_successor: bool,
     answer: Answer<Option<(Plan, Hold)>>,
@@ -39,10 +40,10 @@ impl Tiers {
             TierTask::Attach(sender) => {
                 (self.has_complained, self.sender) = (self.has_complained && sender.is_none(), Some(sender))
             }
-            TierTask::Survey(after, policies, answer) => {
+            TierTask::Survey(after, policies, pause_ns, answer) => {
                 let (places, next) = services.page(after);
                 let _ = answer.send(Ok((
-                    places.into_iter().filter_map(|place| survey(services, &policies, place)).collect(),
+                    places.into_iter().filter_map(|place| survey(services, &policies, pause_ns, place)).collect(),
                     next,
                 )));
             }
@@ -52,18 +53,20 @@ impl Tiers {
             | TierTask::Objects(place, _)
             | TierTask::ReadEnded(place, ..)
                 if place.instance != instance => {}
-            TierTask::Plan { place, keep, random, prefers_successor, answer } => {
-                self.plannings.push(Planning { place, keep, random, prefers_successor, answer });
+            TierTask::Plan { place, keep, pause_ns, random, prefers_successor, answer } => {
+                self.plannings.push(Planning { place, keep, pause_ns, random, prefers_successor, answer });
             }
             TierTask::Commit(place, folder, plan, answer) => {
                 let outcome = services.logs[place.log].store.tiering().commit(now, place.of, folder, &plan);
                 let _ = answer.send(outcome.map_err(|why| Error::Failed(why.to_owned())));
             }
             TierTask::Objects(place, answer) => {
-                let tier = services.logs[place.log].store.stream(place.of).and_then(|stream| stream.tier());
+                let SharedLog { store, groups, .. } = &services.logs[place.log];
+                let tier = store.stream(place.of).and_then(|stream| stream.tier());
                 let _ = answer.send(tier.ok_or(Error::Gone).map(|tier| Objects {
                     folder: tier.folder.clone(),
                     revision: tier.revision,
+                    term: groups.term(place.of),
                     names: tier.objects.iter().map(|object| (object.revision, object.random)).collect(),
                 }));
             }
@@ -76,8 +79,10 @@ impl Tiers {
     /// Comes before the stores have their turn. Returns whether a task still waits.
     #[inline]
     pub(super) fn plan(&mut self, now: &Clock, logs: &mut [SharedLog]) -> bool {
-        for planning @ Planning { place, keep, random, prefers_successor, .. } in std::mem::take(&mut self.plannings) {
-            match logs[place.log].store.tiering().plan(now, place.of, keep, random, prefers_successor) {
+        for planning @ Planning { place, keep, pause_ns, random, prefers_successor, .. } in
+            std::mem::take(&mut self.plannings)
+        {
+            match logs[place.log].store.tiering().plan(now, place.of, keep, pause_ns, random, prefers_successor) {
                 Poll::Ready(plan) => _ = planning.answer.send(Ok(plan)),
                 Poll::Pending => self.plannings.extend((!planning.answer.is_closed()).then_some(planning)),
             }
@@ -121,7 +126,12 @@ const NO_ARCHIVE: &str =
     "Streams have messages in an archive, and none is open: it cannot be reached, or the block `tiering` is missing";
 
 /// `None` for a stream that has neither a policy nor objects.
-fn survey(services: &mut Services<'_>, policies: &Policies, place @ Place { log, of, .. }: Place) -> Option<Surveyed> {
+fn survey(
+    services: &mut Services<'_>,
+    policies: &Policies,
+    pause_ns: i64,
+    place @ Place { log, of, .. }: Place,
+) -> Option<Surveyed> {
     let identity = services.identify(place).map(|(protocol, identity, _)| (protocol, identity));
     let (named, suits) = match &identity {
         Some((Protocol::Streaming, identity)) => (policies.keep_of_channel(&identity.name), true),
@@ -139,7 +149,7 @@ fn survey(services: &mut Services<'_>, policies: &Policies, place @ Place { log,
     let led = tiering.decides(of).then(|| Led {
         keep,
         is_left_out: keep != named,
-        is_due: tiering.is_due(services.now, of, keep),
+        is_due: tiering.is_due(services.now, of, keep, pause_ns),
         archived_bytes: archived_bytes.unwrap_or(0),
     });
     Some(Surveyed { place, identity, folder, led })

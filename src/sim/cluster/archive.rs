@@ -95,20 +95,22 @@ impl Mover {
             let outcome = if fails { Err(ArchiveFault::Unavailable) } else { archive.read(&read) };
             store.reader().archive_read_ended(clock.tick(), read.id, outcome);
         }
-        for (_, of) in led.iter().filter(|(_, of)| store.tiering().is_due(clock, *of, archive.keep)) {
+        for (_, of) in led.iter().filter(|(_, of)| store.tiering().is_due(clock, *of, archive.keep, 0)) {
             self.uploads.entry(*of).or_insert_with(|| (now, Upload::Planning(rng.u64(..))));
         }
         for (of, (due, upload)) in std::mem::take(&mut self.uploads) {
             let next = match upload {
                 // A small cache keeps what was read only until the next turn.
                 Upload::Planning(_) | Upload::Sending(..) | Upload::Pausing if now < due => (due, upload),
-                Upload::Planning(random) => match store.tiering().plan(clock, of, archive.keep, random, rng.bool()) {
-                    Poll::Pending => (now + 5 * MS, upload),
-                    Poll::Ready(Some(planned)) => {
-                        (now + rng.i64(0..10 * MS), Upload::Reading(planned.into(), Vec::new()))
+                Upload::Planning(random) => {
+                    match store.tiering().plan(clock, of, archive.keep, 0, random, rng.bool()) {
+                        Poll::Pending => (now + 5 * MS, upload),
+                        Poll::Ready(Some(planned)) => {
+                            (now + rng.i64(0..10 * MS), Upload::Reading(planned.into(), Vec::new()))
+                        }
+                        Poll::Ready(None) => (now + 200 * MS, Upload::Pausing),
                     }
-                    Poll::Ready(None) => (now + 200 * MS, Upload::Pausing),
-                },
+                }
                 Upload::Reading(mut planned, mut messages) => match take(store, &mut planned, &mut messages) {
                     Got::Later => (now + 5 * MS, Upload::Reading(planned, messages)),
                     Got::Nothing if !planned.0.is_void() => {
@@ -135,7 +137,7 @@ impl Mover {
                         .for_each(|tier| archive.collect(now, tier));
                     (now + rng.i64(0..if is_answered { 20 * MS } else { 300 * MS }), Upload::Pausing)
                 }
-                Upload::Pausing if store.tiering().is_due(clock, of, archive.keep) => {
+                Upload::Pausing if store.tiering().is_due(clock, of, archive.keep, 0) => {
                     (now, Upload::Planning(rng.u64(..)))
                 }
                 Upload::Pausing => continue,

@@ -1,7 +1,7 @@
 //! Moving the oldest messages of a stream to [objects of an archive](crate::storage::stream::Tier). The store plans an object and commits it. In between,
 //! somebody else reads its messages and uploads them, and may fail or come too late: nothing has changed then.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::Poll;
@@ -41,8 +41,6 @@ pub(super) struct Upload {
     seqs: Option<RangeInclusive<u64>>,
     erased: BTreeSet<u64>,
     behind_until: Option<Tick>,
-    /// The revisions of earlier successors, each with the end of its [pause](Plan::pause_ns).
-    pauses: BTreeMap<u64, Tick>,
 }
 
 /// An object that is to be written. It [takes](Plan::take) the messages of its [`Hold`].
@@ -51,8 +49,6 @@ pub(crate) struct Plan {
     /// `None` for the first object of a stream.
     pub(crate) folder: Option<TierFolder>,
     pub(crate) object: Object,
-    /// A successor is not written again for an erasure within this time. Each copy stays in the archive for long.
-    pub(crate) pause_ns: i64,
     accounting: Accounting,
     /// `None` if it succeeds other objects.
     excess: Option<Excess>,
@@ -106,13 +102,19 @@ fn excess(stream: &Stream, keep: Keep, now: Time) -> Option<(RangeInclusive<u64>
     Some((seqs, Some(Excess { bytes, time })))
 }
 
-/// The numbers of objects that one should succeed.
-fn outdated(stream: &Stream, upload: Option<&Upload>, now: Tick) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
+fn seconds(time: Time) -> u32 {
+    u32::try_from(time / 1_000_000_000).unwrap_or(u32::MAX)
+}
+
+/// The numbers of objects that one should succeed. A successor is not written again for an erasure within `pause_ns`, since each copy
+/// stays in the archive for long.
+fn outdated(stream: &Stream, now: Time, pause_ns: i64) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
     let Tier { objects, .. } = stream.tier()?;
     // Limits are going to take the rest of the first.
     let is_sparse =
         |object: &Object| object.left * SPARSE_PARTS < object.count && object.first_seq > stream.first_seq();
-    let pauses = |object: &Object| upload.and_then(|upload| upload.pauses.get(&object.revision)) > Some(&now);
+    let pauses =
+        |object: &Object| object.succeeded_at != 0 && object.succeeded_at.abs_diff(seconds(now)) < seconds(pause_ns);
     let singles = objects.iter().filter(|it| it.is_tainted && !pauses(it) || is_sparse(it)).map(Object::seqs);
     // Each merge doubles the size of what a message is in, so it takes part in few.
     let (mut merged, mut sum, mut largest) = (None, 0, 0);
@@ -169,11 +171,9 @@ impl Tiering<'_> {
     }
 
     /// Whether there may be an object to write.
-    pub(crate) fn is_due(&self, now: &Clock, of: StreamId, keep: Keep) -> bool {
+    pub(crate) fn is_due(&self, now: &Clock, of: StreamId, keep: Keep, pause_ns: i64) -> bool {
         let Some(StreamSlot { stream, .. }) = self.slot(of) else { return false };
-        excess(stream, keep, now.time())
-            .or_else(|| outdated(stream, self.0.streams.uploads.get(&of), now.tick()))
-            .is_some()
+        excess(stream, keep, now.time()).or_else(|| outdated(stream, now.time(), pause_ns)).is_some()
     }
 
     /// Plans an object with `random` in its name, in place of any other. While that is pending, ask again after the next turn.
@@ -183,6 +183,7 @@ impl Tiering<'_> {
         now: &Clock,
         of: StreamId,
         keep: Keep,
+        pause_ns: i64,
         random: u64,
         prefers_successor: bool,
     ) -> Poll<Option<(Plan, Hold)>> {
@@ -192,14 +193,14 @@ impl Tiering<'_> {
         let store = &mut *self.0;
         let mut upload = store.streams.uploads.remove(&of).unwrap_or_default();
         if (upload.random, upload.term) != (Some(random), term) {
-            let (Upload { behind_until, pauses, .. }, seqs) = (upload, Some(0..=u64::MAX));
-            upload = Upload { random: Some(random), term, seqs, behind_until, pauses, ..Upload::default() };
+            let (seqs, behind_until) = (Some(0..=u64::MAX), upload.behind_until);
+            upload = Upload { random: Some(random), term, seqs, behind_until, ..Upload::default() };
         }
         // The object before may not be committed yet, nor an erasure.
         let has_passed = store.has_passed(of, &mut upload.barrier, pending);
         store.replicas.need_format(now, Format::Tiered);
         let stream = &store.streams.existing(of).stream;
-        let outdated = || outdated(stream, Some(&upload), now.tick());
+        let outdated = || outdated(stream, now.time(), pause_ns);
         let chosen = (has_passed && prefers_successor).then(outdated).flatten();
         let chosen = chosen.or_else(|| has_passed.then(|| excess(stream, keep, now.time()).or_else(outdated))?);
         if has_passed {
@@ -214,10 +215,7 @@ impl Tiering<'_> {
         (object.revision, object.random, object.first_seq, object.last_seq) =
             (revision, random, *seqs.start(), *seqs.end());
         Poll::Ready(
-            store
-                .reader()
-                .hold_within(of, seqs)
-                .map(|hold| (Plan { folder, object, pause_ns: 0, accounting, excess }, hold)),
+            store.reader().hold_within(of, seqs).map(|hold| (Plan { folder, object, accounting, excess }, hold)),
         )
     }
 
@@ -242,8 +240,7 @@ impl Tiering<'_> {
         if plan.excess.is_some() {
             upload.behind_until = (object.plain_bytes >= OBJECT_BYTES).then(|| now.tick() + BEHIND_NS);
         } else {
-            upload.pauses.retain(|_, end| *end > now.tick());
-            upload.pauses.insert(object.revision, now.tick() + plan.pause_ns);
+            object.succeeded_at = seconds(now.time());
         }
         let Some((stream, draft, mut recorder)) = store.writer().decide(now, of) else { return Ok(false) };
         let decided = draft.on(stream).archive(Arc::new(Archived { folder, object }), RECORD_BYTES, &mut recorder);
