@@ -39,6 +39,8 @@ pub(crate) type Answer<T> = oneshot::Sender<Result<T>>;
 pub(crate) enum Task {
     /// For the first shard, with the version of [`Existing::Listed`] that is known.
     Sources(Option<Version>, Answer<Vec<SourceState>>),
+    /// Whether the stores of the shard may have lost streams, or what tells their names.
+    MayLackStreams(oneshot::Sender<bool>),
     /// Has it notified once, when a replica of the shard loses its leader. Its stream may be served here next.
     Watch(Arc<Notify>),
     /// The next page of a shard's streams, behind that place.
@@ -105,6 +107,8 @@ pub(crate) enum Existing {
     Unknown,
     /// Those that its shards list.
     Here,
+    /// At least those. Damage or a missing disk may have taken others.
+    Partly,
     Listed {
         version: Version,
         streams: Vec<Identity>,
@@ -174,6 +178,19 @@ pub(crate) enum Rest {
         /// It is damaged or missing. Otherwise its disk or its tier fails, and so would the next reads.
         is_lost: bool,
     },
+}
+
+/// See [`Task::Sources`].
+pub(super) async fn sources(shards: &dyn Shards, known: Option<Version>) -> Result<Vec<SourceState>> {
+    let mut all = ask(shards, 0, |answer| Task::Sources(known, answer)).await?;
+    for state in all.iter_mut().filter(|state| matches!(state.existing, Existing::Here)) {
+        for shard in 0..shards.count() {
+            if send(shards, shard, Task::MayLackStreams).await? {
+                state.existing = Existing::Partly;
+            }
+        }
+    }
+    Ok(all)
 }
 
 pub(super) async fn ask<T>(shards: &dyn Shards, shard: usize, task: impl FnOnce(Answer<T>) -> Task) -> Result<T> {

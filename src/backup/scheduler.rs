@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::export::{Listed, SourceState, Task, ask};
+use super::export::{self, Listed, SourceState, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
@@ -189,7 +189,7 @@ impl<'a> Scheduler<'a> {
         }
         let shards = &*self.context.shards;
         let full_requests = self.shared.full_requests();
-        let sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
+        let sources = export::sources(shards, self.sweeps.version()).await?;
         let mut all = Vec::new();
         let mut awaits_source = false;
         for shard in 0..shards.count() {
@@ -358,7 +358,8 @@ impl<'a> Scheduler<'a> {
             .flatten()
             .chain(self.sweeps.failures())
             .next();
-        let (pending_streams, left_out_streams) = (behind().count(), self.unserved.count_left_out());
+        let (pending_streams, left_out_streams) =
+            (behind().count(), self.unserved.count_left_out() + self.sweeps.count_spared());
         self.shared
             .report(Progress { covered, pending_streams, left_out_streams, archived_bytes: 0 }, failure.cloned());
         self.reported_at = Instant::now();

@@ -26,6 +26,8 @@ const DELETIONS_MAX: usize = 256;
 #[derive(Clone)]
 pub(super) struct Inventory {
     pub(super) existing: Rc<HashSet<Folder>>,
+    /// Otherwise a stream counts as deleted only if an earlier listing has had it.
+    pub(super) is_complete: bool,
     /// When that listing began, and when the last round did.
     pub(super) listed_at: Instant,
     pub(super) round_at: Instant,
@@ -43,6 +45,8 @@ pub(super) struct Sweeper {
     suspects: BTreeMap<Folder, Suspect>,
     /// With their marks.
     gone: BTreeMap<Folder, PointName>,
+    /// Folders without a mark whose streams may be lost, and not deleted.
+    spared: HashSet<Folder>,
 }
 
 /// A folder without a stream.
@@ -52,12 +56,19 @@ struct Suspect {
     due: Instant,
     /// That of [`Sweeper::covered`] when it was found.
     covered: Option<Instant>,
+    /// Otherwise it is only looked at for a mark that it has.
+    may_mark: bool,
 }
 
 impl Sweeper {
     /// All streams that were deleted before have their marks.
     pub(super) fn covered(&self) -> Option<Instant> {
         self.suspects.values().map(|suspect| suspect.covered).min().unwrap_or(self.round_at)
+    }
+
+    /// The folders that stay because the store may have lost their streams.
+    pub(super) fn count_spared(&self) -> usize {
+        self.spared.len()
     }
 
     /// Whether a folder is to be deleted.
@@ -76,13 +87,24 @@ impl Sweeper {
             self.find_suspects(context, source, inventory).await?;
         }
         self.suspects.retain(|folder, _| !existing.contains(folder));
+        self.spared.retain(|folder| !existing.contains(folder));
         let due = self.suspects.iter().filter(|(_, suspect)| suspect.due <= listed_at);
-        let due = Vec::from_iter(due.map(|(folder, _)| folder.clone()));
-        let each = async |folder| mark(context, &folder, meta_lead).await.map(|mark| (folder, mark));
+        let due = Vec::from_iter(due.map(|(folder, suspect)| (folder.clone(), suspect.may_mark)));
+        let each = async |(folder, may_mark)| -> Result<_> {
+            let last = if may_mark {
+                Some(mark(context, &folder, meta_lead).await?)
+            } else {
+                last_name(archive, &folder).await?
+            };
+            Ok((folder, last.filter(|name| name.kind == PointKind::Deleted)))
+        };
         let mut marks = stream::iter(due).map(each).buffer_unordered(REQUESTS_MAX);
         while let Some((folder, mark)) = marks.next().await.transpose()? {
             self.suspects.remove(&folder);
-            self.gone.insert(folder, mark);
+            match mark {
+                Some(mark) => _ = self.gone.insert(folder, mark),
+                None => _ = self.spared.insert(folder),
+            }
         }
         // A volume that was restored brings streams back.
         while let Some((folder, mark)) = self.gone.iter().find(|(folder, _)| existing.contains(folder)) {
@@ -115,7 +137,8 @@ impl Sweeper {
     }
 
     async fn find_suspects(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
-        let (archive, &Inventory { ref existing, listed_at, round_at, .. }) = (&context.archive, inventory);
+        let (archive, &Inventory { ref existing, is_complete, listed_at, round_at, .. }) =
+            (&context.archive, inventory);
         if !Rc::ptr_eq(&self.existed, existing) {
             self.listings_due = LISTINGS;
         }
@@ -131,8 +154,10 @@ impl Sweeper {
             // The first point of a backup may still be under way. Most streams have no tier.
             let deleted = self.existed.iter().filter(|folder| !source.is_of_tiers || folders.contains(folder));
             let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
-            for (folder, due) in all.filter(|(it, _)| !existing.contains(it) && !self.gone.contains_key(it)) {
-                let suspect = Suspect { due, covered: self.round_at };
+            let is_settled = |it| existing.contains(it) || self.gone.contains_key(it) || self.spared.contains(it);
+            for (folder, due) in all.filter(|(folder, _)| !is_settled(*folder)) {
+                let suspect =
+                    Suspect { due, covered: self.round_at, may_mark: is_complete || self.existed.contains(folder) };
                 self.suspects.entry(folder.clone()).or_insert(suspect);
             }
             self.listings_due -= 1;
@@ -142,10 +167,14 @@ impl Sweeper {
     }
 }
 
+async fn last_name(archive: &Archive, folder: &Folder) -> Result<Option<PointName>> {
+    Ok(prevailing(&archive.points(folder).await?).pop())
+}
+
 /// Makes sure that the last point of a folder is a mark, and returns that.
 async fn mark(context: &Context, folder: &Folder, meta_lead: Option<(Place, u64)>) -> Result<PointName> {
     let archive = &context.archive;
-    let last = prevailing(&archive.points(folder).await?).pop();
+    let last = last_name(archive, folder).await?;
     let time = now();
     // A meta leader that has been replaced does not know the latest streams.
     let rank = match meta_lead {

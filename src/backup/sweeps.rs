@@ -31,6 +31,7 @@ struct Swept {
     /// See [`Sweeper::covered`].
     covered: Option<Instant>,
     has_expired: bool,
+    spared: usize,
     is_busy: bool,
     failure: Option<String>,
 }
@@ -64,10 +65,11 @@ impl Sweeps {
             if swept.meta_lead != meta_lead {
                 swept = Swept { meta_lead, existing: swept.existing, is_busy: swept.is_busy, ..Swept::default() };
             }
+            let is_complete = !matches!(existing, Existing::Partly);
             match existing {
                 Existing::Unknown => swept.existing = None,
                 Existing::Unchanged => self.version = version,
-                Existing::Here => {
+                Existing::Here | Existing::Partly => {
                     let folders = here.iter().filter(|it| it.source == source).map(|it| (*it).clone()).collect();
                     if swept.existing.as_deref() != Some(&folders) {
                         swept.existing = Some(Rc::new(folders));
@@ -81,7 +83,7 @@ impl Sweeps {
             if let Some(existing) = swept.existing.clone()
                 && !std::mem::replace(&mut swept.is_busy, true)
             {
-                let inventory = Inventory { existing, listed_at, round_at, meta_lead };
+                let inventory = Inventory { existing, is_complete, listed_at, round_at, meta_lead };
                 let (context, source) = (context.clone(), source.clone());
                 let mut sweeper = swept.sweeper.take().unwrap_or_default();
                 self.under_way.spawn_local(async move {
@@ -109,6 +111,13 @@ impl Sweeps {
         if swept.meta_lead != meta_lead {
             return false;
         }
+        let spared = sweeper.count_spared();
+        if std::mem::replace(&mut swept.spared, spared) < spared {
+            tracing::warn!(
+                "{}: the store is damaged, so {spared} of the folders in {source} stay although it lacks their streams; see leat manual recovery",
+                shared.duty.name()
+            );
+        }
         (swept.covered, swept.has_expired, swept.sweeper) = (sweeper.covered(), has_expired, Some(sweeper));
         // The next meta leader takes the work over.
         let error = outcome.err().filter(|error| *error != Error::Gone);
@@ -129,6 +138,11 @@ impl Sweeps {
     pub(super) fn is_behind(&self, round_at: Instant) -> bool {
         let mut known = self.sources.values().filter(|swept| swept.existing.is_some());
         known.any(|swept| swept.has_expired || swept.covered < Some(round_at))
+    }
+
+    /// See [`Sweeper::count_spared`].
+    pub(super) fn count_spared(&self) -> usize {
+        self.sources.values().map(|swept| swept.spared).sum()
     }
 
     pub(super) fn failures(&self) -> impl Iterator<Item = &String> {

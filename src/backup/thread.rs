@@ -62,7 +62,7 @@ pub(crate) struct Report {
     pub(crate) covered: u64,
     pub(crate) interval: u64,
     pub(crate) pending_streams: usize,
-    /// Those that it keeps and does not serve. They have no part in `covered`.
+    /// Those that it keeps and does not serve, or may have lost. They have no part in `covered`.
     pub(crate) left_out_streams: usize,
     /// Of tiering: what those streams have in the archive.
     #[serde(skip)]
@@ -81,7 +81,7 @@ pub(crate) struct Report {
 
 /// What the thread shares with the handle.
 pub(super) struct Shared {
-    duty: Duty,
+    pub(super) duty: Duty,
     begun: Instant,
     state: Mutex<State>,
     traffic: Arc<Traffic>,

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
+use std::path::Path;
 
 use serde_json::{Value, json};
 
@@ -497,12 +498,7 @@ fn the_streams_of_an_account_that_has_lost_jetstream_are_named_as_left_out() {
     origin.create("S", &json!({}));
     origin.config.reload(&origin.server, &text(""));
     let now = run_within(ELECTION, &["backup", "now", "--server", &format!("SYS:x@{}", origin.server.addr())], &[]);
-    assert!(
-        now.stdout.contains("complete but for 1 stream that it keeps and does not serve"),
-        "{}{}",
-        now.stdout,
-        now.stderr
-    );
+    assert!(now.stdout.contains("complete but for 1 stream that it does not serve"), "{}{}", now.stdout, now.stderr);
     origin.server.await_stderr("gets no further points: 'A > S'");
 }
 
@@ -523,4 +519,37 @@ fn a_server_does_not_go_on_without_a_segment_that_another_user_has_restored() {
     assert!(refused.stderr.contains("is closed to this user"), "{}", refused.stderr);
     set_mode(0o600);
     assert_eq!(Origin::start_with(&text).contents("S"), origin.contents("S"));
+}
+
+#[test]
+fn streams_whose_disk_is_missing_or_whose_record_is_damaged_do_not_count_as_deleted() {
+    const NAME: &[u8] = b"to be damaged";
+    let empty_the_logs = |store: &Path| {
+        for log in ["log-000", "log-001"].map(|name| store.join(name)) {
+            fs::remove_dir_all(&log).and_then(|()| fs::create_dir(&log)).unwrap();
+        }
+    };
+    let damage_the_record = |store: &Path| {
+        for path in files_below(store).iter().filter(|it| it.extension().is_some_and(|it| it == "segment")) {
+            let (content, file) = (fs::read(path).unwrap(), fs::File::options().write(true).open(path).unwrap());
+            memchr::memmem::find_iter(&content, NAME).for_each(|at| file.write_all_at(b"X", at as u64).unwrap());
+        }
+    };
+    for lose in [empty_the_logs, damage_the_record] {
+        let archive = Archive::directory();
+        let mut origin = Origin::start(&archive, "");
+        origin.create("S", &json!({"description": str::from_utf8(NAME).unwrap()}));
+        origin.fill("S", 3, 10);
+        back_up(&origin.server);
+        origin.server.kill();
+        lose(&origin.server.dir().join("store"));
+        origin.restart();
+        origin.create("LATER", &json!({}));
+        let said = try_back_up(&origin.server, &[]).stdout;
+        assert!(said.contains("complete but for 1 stream"), "{said}");
+        origin.api.expect("STREAM.DELETE.LATER", &Value::Null);
+        back_up(&origin.server);
+        assert_eq!(Vec::from_iter(archive.list().iter().map(|it| it["deleted"] == true)), [true, false]);
+        assert_eq!(archive.restored("").api.messages("S"), 3);
+    }
 }

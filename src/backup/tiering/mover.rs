@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::objects::{Packer, Vault};
 use super::reads::Reads;
 use super::{Led, ReadSender, Surveyed, TierTask, anchor, garbage};
-use crate::backup::export::{Messages, Place, Rest, Slice, Task, ask, read_message};
+use crate::backup::export::{self, Messages, Place, Rest, Slice, Task, ask, read_message};
 use crate::backup::names::{Folder, Source};
 use crate::backup::sweeps::Sweeps;
 use crate::backup::thread::{Progress, Shared};
@@ -125,7 +125,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
 impl Mover<'_> {
     async fn survey(&mut self) -> Result<()> {
         let (shards, begun) = (&*self.context.shards, Instant::now());
-        let mut sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
+        let mut sources = export::sources(shards, self.sweeps.version()).await?;
         sources.iter_mut().for_each(|state| state.source.is_of_tiers = true);
         let (mut all, mut here) = (Vec::new(), Vec::new());
         for shard in 0..shards.count() {

@@ -8,6 +8,7 @@ use std::task::Poll;
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::losses::Losses;
 use super::tiers::Tiers;
 use crate::backup::Error;
 use crate::backup::export::{
@@ -49,6 +50,7 @@ pub(super) struct Services<'a> {
     pub(super) now: &'a Clock,
     pub(super) instance: u64,
     pub(super) logs: &'a mut [SharedLog],
+    pub(super) losses: &'a [Losses],
     pub(super) jetstream: Option<&'a mut JetStream>,
     pub(super) streaming: Option<&'a Streaming>,
 }
@@ -102,6 +104,10 @@ impl Exports {
     pub(super) fn take(&mut self, services: &mut Services<'_>, task: Task) {
         match task {
             Task::Sources(known, answer) => _ = answer.send(Ok(services.sources(known))),
+            Task::MayLackStreams(answer) => {
+                let is_damaged = services.logs.iter().any(|log| log.store.was_damaged() || log.store.has_orphans());
+                let _ = answer.send(is_damaged || services.losses.iter().any(Losses::may_be_of_any_stream));
+            }
             Task::Watch(watcher) => self.watcher = Some((watcher, leaders_lost(services.logs))),
             Task::List(after, answer) => {
                 let (places, next) = services.page(after);

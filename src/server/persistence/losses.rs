@@ -220,6 +220,11 @@ impl Losses {
         self.open.iter().flat_map(|loss| loss.affected(store)).chain(self.remade.streams.iter().copied()).collect()
     }
 
+    /// Whether one that is not accepted may have taken streams of which nothing is left.
+    pub(super) fn may_be_of_any_stream(&self) -> bool {
+        self.open.iter().any(|loss| loss.may_be_of_any_stream(false))
+    }
+
     /// What a health check says, if anything.
     pub(super) fn fault(&mut self, store: &Store, is_clustered: bool) -> Option<String> {
         self.remade.review(store);

@@ -46,6 +46,10 @@ pub struct Report {
 }
 
 impl Store {
+    pub(crate) fn has_orphans(&self) -> bool {
+        self.streams.iter().any(|(_, slot)| slot.is_orphan())
+    }
+
     /// Opens a log with everything in it.
     ///
     /// # Errors
