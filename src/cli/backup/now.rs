@@ -18,7 +18,7 @@ use crate::cli::remote::printable;
 use crate::cli::store_tool::describe::count;
 use crate::wire::client::OwnedMessage;
 
-/// For the first server to answer, and for each further one.
+/// For the first server to answer or a member of its cluster, and for any further one.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
 const NEXT_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,7 +59,7 @@ struct Backup {
 
 pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
     let client = Client::connect(login.endpoint(BACKUP)?, &login.inbox_prefix).await?;
-    let mut all = Vec::from_iter(ask_all(&client, is_full).await?.into_iter().map(Backup::new));
+    let mut all = ask_all(&client, is_full).await?;
     let mut failures = Vec::new();
     for round in 1..=ROUNDS_MAX {
         let obstacle = end_round(&client, &mut all, is_full && round == 1).await;
@@ -123,8 +123,10 @@ async fn end_round(client: &Client, all: &mut [Backup], is_full: bool) -> Option
 fn silent(all: &[Backup]) -> BTreeSet<&String> {
     let clusters =
         || all.iter().flat_map(|it| it.ended.as_ref().or(it.asked.as_ref().ok())).flat_map(|it| &it.clusters);
-    let heard = BTreeSet::from_iter(clusters().map(|cluster| &cluster.me).chain(all.iter().map(|it| &it.server.name)));
-    clusters().flat_map(|cluster| &cluster.members).filter(|name| !heard.contains(name)).collect()
+    let heard = BTreeSet::from_iter(clusters().map(|cluster| (&cluster.id, &cluster.me)));
+    let has_refused = |name: &String| all.iter().any(|it| it.asked.is_err() && it.server.name == *name);
+    let members = clusters().flat_map(|cluster| cluster.members.iter().map(|name| (&cluster.id, name)));
+    members.filter(|member| !heard.contains(member) && !has_refused(member.1)).map(|(_, name)| name).collect()
 }
 
 async fn ask(client: &Client, server: &Server, body: &[u8]) -> Result<Answer> {
@@ -133,18 +135,18 @@ async fn ask(client: &Client, server: &Server, body: &[u8]) -> Result<Answer> {
     serde_json::from_slice(&answer.payload).map_err(|error| error.to_string().into())
 }
 
-async fn ask_all(client: &Client, is_full: bool) -> Result<Vec<Answer>> {
+async fn ask_all(client: &Client, is_full: bool) -> Result<Vec<Backup>> {
     let (inbox, mut all) = (client.new_inbox(), Vec::new());
     let mut answers = client.subscribe(std::slice::from_ref(&inbox)).await;
     let (subject, payload) =
         ("$SYS.REQ.SERVER.PING.BACKUP".into(), json!({"now": true, "full": is_full}).to_string().into());
     client.publish(&OwnedMessage { subject, reply: inbox.into(), headers: Vec::new(), payload }).await;
     client.flush().await?;
-    while let Ok(Some(answer)) =
-        timeout(if all.is_empty() { FIRST_TIMEOUT } else { NEXT_TIMEOUT }, answers.next()).await
-        && let Ok(answer) = serde_json::from_slice(&answer.payload)
-    {
-        all.push(answer);
+    let limit = |all: &[Backup]| if all.is_empty() || !silent(all).is_empty() { FIRST_TIMEOUT } else { NEXT_TIMEOUT };
+    while let Ok(Some(answer)) = timeout(limit(&all), answers.next()).await {
+        all.push(Backup::new(
+            serde_json::from_slice(&answer.payload).map_err(|error| format!("an answer makes no sense: {error}"))?,
+        ));
     }
     let nobody = || "no server with a store answers; the login has to be of the system account".into();
     Some(all).filter(|all| !all.is_empty()).ok_or_else(nobody)

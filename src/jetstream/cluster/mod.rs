@@ -402,7 +402,12 @@ impl Cluster {
 
     pub(super) fn view(&self, server: &Server, log: &SharedLog) -> ClusterView {
         let members = self.directory.members().map(|(_, record)| record.name.clone()).collect();
-        ClusterView { me: server.name.clone(), members, has_meta_leader: self.meta.has_leader(log) }
+        ClusterView {
+            id: self.peers.cluster,
+            me: server.name.clone(),
+            members,
+            has_meta_leader: self.meta.has_leader(log),
+        }
     }
 
     pub(super) fn check_assignment(&mut self, stream: Identity, answer: oneshot::Sender<AssignmentVerdict>) {

@@ -165,10 +165,11 @@ impl System {
         }
     }
 
-    /// Has changes written `now`, or in `full`, or only reports. A server without stores has nothing to say.
+    /// Has changes written `now`, or in `full`, or only reports. A server without stores has nothing to say, nor has a standby.
     fn backup(&self, body: &Body) -> Result<Outcome, Failure> {
         let facts = self.reporter.source.facts();
-        let Some(backup) = facts.archivers.as_ref().map(|it| &it.backup).filter(|_| facts.stores) else {
+        let Some(backup) = facts.archivers.as_ref().map(|it| &it.backup).filter(|_| facts.stores && !facts.is_standby)
+        else {
             return Ok(Outcome::Silence);
         };
         let is_set = |name| body.get::<bool>(name).map_err(Failure::unreadable);

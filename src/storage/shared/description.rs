@@ -27,6 +27,7 @@ pub(crate) enum AssignmentVerdict {
 /// The cluster of a protocol, as one of its servers knows it.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct ClusterView {
+    pub(crate) id: Option<u32>,
     /// The name of that server, and those of all.
     pub(crate) me: String,
     pub(crate) members: Vec<String>,

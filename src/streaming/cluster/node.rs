@@ -130,7 +130,7 @@ impl StreamingNode {
 
     pub(in crate::streaming) fn view(&self, log: &SharedLog) -> ClusterView {
         let (me, members) = (self.hello.name.clone(), self.nodes.members.clone());
-        ClusterView { me, members, has_meta_leader: self.meta.has_leader(log) }
+        ClusterView { id: self.cluster_id(), me, members, has_meta_leader: self.meta.has_leader(log) }
     }
 
     /// Why the service group cannot count on it.
