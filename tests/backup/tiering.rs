@@ -1,6 +1,7 @@
 //! Streams whose oldest messages are in an archive.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use data_encoding::BASE64;
@@ -13,6 +14,7 @@ use crate::streaming::wire::Start;
 use crate::support::cluster::{Cluster, ELECTION, Snapshot};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
+use crate::support::sandbox::Sandbox;
 use crate::support::{Server, TIMEOUT, run, wait_until};
 
 const KEPT: u64 = 100_000;
@@ -179,6 +181,26 @@ fn erasures_that_follow_each_other_do_not_each_cost_a_copy_of_their_object() {
     wait_until("a shorter retention ends the pause", TIMEOUT, || {
         archive.objects("data").iter().any(|it| !before.contains(it))
     });
+}
+
+#[test]
+fn publishers_go_on_while_the_format_cannot_be_raised_for_the_first_object() {
+    let (archive, unprivileged) = (Archive::directory(), Sandbox { is_unprivileged: true, ..Sandbox::default() });
+    let config = Config::new(&text(&archive, "1h"));
+    let server = config.server().shards(2).monitor().within(unprivileged).start();
+    let set_mode = |server: &Server, mode| {
+        fs::set_permissions(server.dir().join("store"), fs::Permissions::from_mode(mode)).unwrap()
+    };
+    let mut origin = Origin { api: JsApi::new(server.requester()), server, config };
+    origin.create("S", &json!({}));
+    set_mode(&origin.server, 0o500);
+    origin.grow(20);
+    wait_until("health says so", TIMEOUT, || origin.server.get("/healthz").body.contains("cannot be raised"));
+    origin.grow(20);
+    assert!(archive.objects("data").is_empty());
+    set_mode(&origin.server, 0o700);
+    await_archived(&origin.server);
+    assert_delivers(&mut origin.api, "S", &json!({}), 1..=40);
 }
 
 #[test]

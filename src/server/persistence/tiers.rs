@@ -82,8 +82,12 @@ impl Tiers {
         for planning @ Planning { place, keep, pause_ns, random, prefers_successor, .. } in
             std::mem::take(&mut self.plannings)
         {
-            match logs[place.log].store.tiering().plan(now, place.of, keep, pause_ns, random, prefers_successor) {
+            let mut tiering = logs[place.log].store.tiering();
+            match tiering.plan(now, place.of, keep, pause_ns, random, prefers_successor) {
                 Poll::Ready(plan) => _ = planning.answer.send(Ok(plan)),
+                Poll::Pending if tiering.lacks_format(now) => {
+                    _ = planning.answer.send(Err(Error::Failed("the format of the store cannot be raised".to_owned())));
+                }
                 Poll::Pending => self.plannings.extend((!planning.answer.is_closed()).then_some(planning)),
             }
         }

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::Poll;
 
+use super::format_state::FormatState;
 use super::reads::archive::ArchiveRead;
 use super::{Barrier, Hold, Store, StreamSlot};
 use crate::base::clock::{Clock, Tick, Time};
@@ -190,6 +191,9 @@ impl Tiering<'_> {
         let Some((term, pending)) = self.slot(of).map(|slot| (slot.term(), slot.draft.pending())) else {
             return Poll::Ready(None);
         };
+        if !self.has_format(now, of) {
+            return Poll::Pending;
+        }
         let store = &mut *self.0;
         let mut upload = store.streams.uploads.remove(&of).unwrap_or_default();
         if (upload.random, upload.term) != (Some(random), term) {
@@ -198,7 +202,6 @@ impl Tiering<'_> {
         }
         // The object before may not be committed yet, nor an erasure.
         let has_passed = store.has_passed(of, &mut upload.barrier, pending);
-        store.replicas.need_format(now, Format::Tiered);
         let stream = &store.streams.existing(of).stream;
         let outdated = || outdated(stream, now.time(), pause_ns);
         let chosen = (has_passed && prefers_successor).then(outdated).flatten();
@@ -217,6 +220,24 @@ impl Tiering<'_> {
         Poll::Ready(
             store.reader().hold_within(of, seqs).map(|hold| (Plan { folder, object, accounting, excess }, hold)),
         )
+    }
+
+    /// Asks for the format of stores with objects, unless the stream has had one.
+    fn has_format(&mut self, now: &Clock, of: StreamId) -> bool {
+        if self.0.streams.existing(of).stream.tier().is_some() {
+            return true;
+        }
+        if matches!(self.0.replicas.tier_format, FormatState::Unneeded | FormatState::Due(_)) && !self.lacks_format(now)
+        {
+            let request = self.0.log.raise_format(Format::Tiered, &mut self.0.agenda.requests);
+            self.0.replicas.tier_format = FormatState::Raising(request);
+        }
+        self.0.replicas.tier_format == FormatState::Raised
+    }
+
+    /// Whether that has just failed. No first object is planned then.
+    pub(crate) fn lacks_format(&self, now: &Clock) -> bool {
+        matches!(self.0.replicas.tier_format, FormatState::Due(retry_at) if now.tick() < retry_at)
     }
 
     /// Decides on an object that is in the archive for good. `Ok(false)` if it is garbage, since the leader has changed.

@@ -167,6 +167,8 @@ pub(crate) struct Replicas {
     pub(super) may_record_waits: bool,
     /// All servers of the cluster can read entries that name objects of an archive.
     pub(super) knows_tiers: bool,
+    /// For the first object that is planned here. That can wait, so the log goes on writing meanwhile.
+    pub(super) tier_format: FormatState,
     /// What former leaders have left to be freed.
     retired: Vec<OpenConsumers>,
     /// Counts elections.
@@ -420,6 +422,9 @@ impl Replicas {
 
     /// Takes the outcome of a request. Returns whether that was the one to raise the format.
     pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
+        if self.tier_format.completed(id, outcome, now.tick() + RAISE_RETRY_NS_MAX) {
+            return true;
+        }
         let needed_for = self.format_needed_at.map_or(0, |since| now.tick() - since);
         let is_own =
             self.format.completed(id, outcome, now.tick() + needed_for.clamp(RAISE_RETRY_NS_MIN, RAISE_RETRY_NS_MAX));
