@@ -43,8 +43,15 @@ struct Mover<'a> {
     steps: JoinSet<(Key, Result<Done>)>,
     sweeps: Sweeps,
     survey_failure: Option<String>,
-    read_failure: Option<(String, Instant)>,
-    /// A read has succeeded since.
+    /// Of the streams with reads under way, or a failed one.
+    reads: HashMap<Key, StreamReads>,
+}
+
+#[derive(Default)]
+struct StreamReads {
+    under_way: usize,
+    failure: Option<(String, Instant)>,
+    /// One has succeeded since.
     has_read: bool,
 }
 
@@ -76,7 +83,7 @@ enum Done {
 /// Never returns. Dropping it ends all work.
 pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: Arc<Policies>, interval: Duration) {
     let (context, (streams, witness, check, queue, steps, sweeps)) = (Rc::new(context), Default::default());
-    let (survey_failure, read_failure) = (None, None);
+    let survey_failure = None;
     let mut mover = Mover {
         context,
         shared,
@@ -88,8 +95,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
         steps,
         sweeps,
         survey_failure,
-        read_failure,
-        has_read: false,
+        reads: HashMap::new(),
     };
     let ((sender, mut asked), mut reads, of_reads) =
         (mpsc::unbounded_channel(), JoinSet::new(), Rc::new(Reads::default()));
@@ -104,11 +110,14 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
             () = tokio::time::sleep_until(next_survey.into()) => {
                 mover.survey_failure = mover.survey().await.err().map(|error| shared.note_failure(error.to_string()));
                 next_survey = Instant::now() + interval;
-                mover.report(!reads.is_empty());
+                mover.report();
             },
             // A reload may have replaced the stores.
             () = shared.requested.notified() => attach(),
-            Some(read) = asked.recv() => drop(reads.spawn_local(read.carry_out(context.clone(), of_reads.clone()))),
+            Some(read) = asked.recv() => {
+                mover.reads.entry(read.stream()).or_default().under_way += 1;
+                reads.spawn_local(read.carry_out(context.clone(), of_reads.clone()));
+            }
             Some(read) = reads.join_next() => mover.end_read(read.expect("no read is aborted")),
             Some(step) = mover.steps.join_next() => mover.end_step(step.expect("no step is aborted")),
             _ = mover.sweeps.end_next(shared) => (),
@@ -229,16 +238,24 @@ impl Mover<'_> {
     }
 
     fn end_read(&mut self, (key, outcome): (Key, Result<()>)) {
-        self.has_read = outcome.is_ok();
+        let reads = self.reads.get_mut(&key).expect("it has one under way");
+        (reads.under_way, reads.has_read) = (reads.under_way - 1, outcome.is_ok());
         if let Err(error) = outcome {
             let name = self.streams.get(&key).map_or("a stream", |tracked| &tracked.name);
-            self.read_failure = Some((self.shared.note_failure(format!("{name}: {error}")), Instant::now()));
+            reads.failure = Some((self.shared.note_failure(format!("{name}: {error}")), Instant::now()));
         }
     }
 
-    fn report(&mut self, is_reading: bool) {
-        self.read_failure.take_if(|(_, at)| at.elapsed() >= READ_FAILURE_LASTS && (self.has_read || !is_reading));
-        let timed = self.read_failure.iter().chain(self.streams.values().flat_map(|tracked| &tracked.failure));
+    fn report(&mut self) {
+        self.reads.retain(|_, StreamReads { under_way, failure, has_read }| {
+            failure.take_if(|(_, at)| at.elapsed() >= READ_FAILURE_LASTS && (*has_read || *under_way == 0));
+            *under_way > 0 || failure.is_some()
+        });
+        let timed = self
+            .reads
+            .values()
+            .flat_map(|reads| &reads.failure)
+            .chain(self.streams.values().flat_map(|tracked| &tracked.failure));
         let failure = self
             .survey_failure
             .iter()

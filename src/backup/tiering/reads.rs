@@ -83,10 +83,14 @@ impl Indexes {
 }
 
 impl Reading {
+    pub(super) fn stream(&self) -> (usize, Place) {
+        (self.shard, self.place)
+    }
+
     /// Returns where the stream is, and what has gone wrong.
     pub(super) async fn carry_out(mut self, context: Rc<Context>, reads: Rc<Reads>) -> ((usize, Place), Result<()>) {
         let mut gone_upto = self.read.object.last_seq;
-        let (stream, demand, begun) = ((self.shard, self.place), self.read.demand, Instant::now());
+        let (stream, demand, begun) = (self.stream(), self.read.demand, Instant::now());
         let ticket = if demand == Demand::Single { None } else { Some(reads.window.enter(stream).await) };
         let outcome = match self.runs(&context.archive, &reads.indexes, &mut gone_upto).await {
             Ok((runs, transfer)) => {

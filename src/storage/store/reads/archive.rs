@@ -21,11 +21,15 @@ const READ_BYTES_MAX: u64 = 4 << 20;
 /// What a scan asks for ahead, if the cache has four times as much; and in how many requests.
 const LEAD_BYTES_MAX: u64 = 32 << 20;
 const LEAD_READS: u64 = 8;
-/// Nothing is read ahead while so many bytes are under way. Beyond so many requests, readers wait for the oldest.
+/// Nothing is read ahead while so many bytes are under way. Beyond so many requests, readers wait.
 const AHEAD_BYTES_MAX: u64 = 64 << 20;
 const READS_MAX: usize = 128;
 /// The same of one stream. Only here do those count that have failed, so that its losses hold up no other.
 const STREAM_READS_MAX: usize = 64;
+/// Beyond both limits, so many more are for single messages.
+const SINGLE_READS_MAX: usize = 16;
+/// A stream that has no request may begin one up to so many. Busy ones would otherwise take each place that comes free.
+const FIRST_READS_MAX: usize = 512;
 const SCANS_MAX: usize = 64;
 /// Reports do not wait for a read that takes longer.
 const SLOW_NS: i64 = 1_000_000_000;
@@ -149,15 +153,24 @@ impl ArchiveReads {
         self.under_way.iter().filter(|(_, read)| !matches!(read.state, State::Failed(..)))
     }
 
-    /// The read that has to end before a stream may begin one, if only one of so many parts of the limits is for that.
-    fn obstacle(&self, of: StreamId, parts: usize) -> Option<u64> {
+    /// The read that has to end before a stream may begin one.
+    fn obstacle(&self, of: StreamId, demand: Demand) -> Option<u64> {
         let (mut own, mut all) = (self.under_way.iter().filter(|(_, read)| read.of == of), self.running());
-        let of_stream = (own.clone().count() >= STREAM_READS_MAX / parts).then(|| own.next());
-        of_stream.or_else(|| (all.clone().count() >= READS_MAX / parts).then(|| all.next()))?.map(|(id, _)| *id)
+        let count = own.clone().count();
+        let (own_max, all_max) = match demand {
+            Demand::Ahead => (STREAM_READS_MAX / 2, READS_MAX / 2),
+            _ if count == 0 => (1, FIRST_READS_MAX),
+            Demand::Scan => (STREAM_READS_MAX, READS_MAX),
+            Demand::Single => (STREAM_READS_MAX + SINGLE_READS_MAX, READS_MAX + SINGLE_READS_MAX),
+        };
+        // Its own read ends sooner than the oldest of another stream, which may hang.
+        let is_full = count >= own_max || all.clone().count() >= all_max;
+        is_full.then(|| own.next().or_else(|| all.next()))?.map(|(id, _)| *id)
     }
 
     fn has_room_ahead(&self, of: StreamId) -> bool {
-        self.obstacle(of, 2).is_none() && self.running().map(|(_, read)| read.bytes).sum::<u64>() < AHEAD_BYTES_MAX
+        self.obstacle(of, Demand::Ahead).is_none()
+            && self.running().map(|(_, read)| read.bytes).sum::<u64>() < AHEAD_BYTES_MAX
     }
 
     pub(in crate::storage::store) fn take(&mut self, now: Tick) -> Vec<ArchiveRead> {
@@ -211,11 +224,11 @@ impl Reader<'_> {
         }
         let (reads, tier) =
             (&mut self.reads.archive, self.streams.existing(of).stream.tier().expect("it has an object"));
-        let obstacle = reads.obstacle(of, 1);
+        let is_scan = pattern == Pattern::InOrder;
+        let wanted = if is_scan { (Demand::Scan, READ_BYTES_MIN) } else { (Demand::Single, 0) };
+        let obstacle = reads.obstacle(of, wanted.0);
         if reads.bringing(of, seq).is_none() && obstacle.is_none() {
             self.cache.misses += 1;
-            let is_scan = pattern == Pattern::InOrder;
-            let wanted = if is_scan { (Demand::Scan, READ_BYTES_MIN) } else { (Demand::Single, 0) };
             let asked_upto = reads.ask(of, &tier.folder, object, seq, wanted);
             if is_scan {
                 reads.scans.retain(|scan| !scan.is_at(of, seq));
@@ -301,5 +314,25 @@ impl Reader<'_> {
             }
             _ => true,
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_streams_leave_room_for_gets_and_for_one_read_of_each_other_stream() {
+        let (mut reads, [first, second, quiet]) =
+            (ArchiveReads::default(), [1, 2, 3].map(|it| StreamId::new(it).unwrap()));
+        let mut fill = |of, demand| {
+            let before = reads.under_way.len();
+            while reads.obstacle(of, demand).is_none() {
+                reads.ask(of, &TierFolder::default(), &Object::default(), 1, (demand, 0));
+            }
+            reads.under_way.len() - before
+        };
+        assert_eq!([first, second, quiet].map(|of| fill(of, Demand::Scan)), [STREAM_READS_MAX, STREAM_READS_MAX, 1]);
+        assert_eq!(fill(first, Demand::Single), SINGLE_READS_MAX - 1);
     }
 }
