@@ -107,15 +107,14 @@ fn seconds(time: Time) -> u32 {
     u32::try_from(time / 1_000_000_000).unwrap_or(u32::MAX)
 }
 
-/// The numbers of objects that one should succeed. A successor is not written again for an erasure within `pause_ns`, since each copy
+/// The numbers of objects that one should succeed. One that was written for an erasure is not for another within `pause_ns`, since each copy
 /// stays in the archive for long.
 fn outdated(stream: &Stream, now: Time, pause_ns: i64) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
     let Tier { objects, .. } = stream.tier()?;
     // Limits are going to take the rest of the first.
     let is_sparse =
         |object: &Object| object.left * SPARSE_PARTS < object.count && object.first_seq > stream.first_seq();
-    let pauses =
-        |object: &Object| object.succeeded_at != 0 && object.succeeded_at.abs_diff(seconds(now)) < seconds(pause_ns);
+    let pauses = |object: &Object| object.erased_at != 0 && object.erased_at.abs_diff(seconds(now)) < seconds(pause_ns);
     let singles = objects.iter().filter(|it| it.is_tainted && !pauses(it) || is_sparse(it)).map(Object::seqs);
     // Each merge doubles the size of what a message is in, so it takes part in few.
     let (mut merged, mut sum, mut largest) = (None, 0, 0);
@@ -260,8 +259,10 @@ impl Tiering<'_> {
         (upload.random, upload.seqs) = (None, None);
         if plan.excess.is_some() {
             upload.behind_until = (object.plain_bytes >= OBJECT_BYTES).then(|| now.tick() + BEHIND_NS);
-        } else {
-            object.succeeded_at = seconds(now.time());
+        } else if let Some(tier) = store.streams.existing(of).stream.tier()
+            && tier.objects_in(object.seqs()).any(|former| former.is_tainted)
+        {
+            object.erased_at = seconds(now.time());
         }
         let Some((stream, draft, mut recorder)) = store.writer().decide(now, of) else { return Ok(false) };
         let decided = draft.on(stream).archive(Arc::new(Archived { folder, object }), RECORD_BYTES, &mut recorder);

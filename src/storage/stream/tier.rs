@@ -70,9 +70,9 @@ pub(crate) struct Object {
     first_segment: u32,
     #[prost(uint32, tag = 16)]
     last_segment: u32,
-    /// When it has replaced others, in seconds since 1970. Zero if it has not.
+    /// When it has replaced a tainted one, in seconds since 1970. Zero if it has not.
     #[prost(fixed32, tag = 17)]
-    pub(crate) succeeded_at: u32,
+    pub(crate) erased_at: u32,
 }
 
 /// An object has been uploaded.
