@@ -56,8 +56,8 @@ struct Suspect {
     due: Instant,
     /// That of [`Sweeper::covered`] when it was found.
     covered: Option<Instant>,
-    /// Otherwise it is only looked at for a mark that it has.
-    may_mark: bool,
+    /// An earlier listing has had its stream.
+    was_seen: bool,
 }
 
 impl Sweeper {
@@ -82,21 +82,24 @@ impl Sweeper {
 
     /// Makes no request unless the existing streams have lately been replaced, or a folder expires.
     pub(super) async fn run(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
-        let (archive, &Inventory { ref existing, listed_at, meta_lead, .. }) = (&context.archive, inventory);
+        let (archive, &Inventory { ref existing, is_complete, listed_at, meta_lead, .. }) =
+            (&context.archive, inventory);
         if self.round_at < Some(inventory.round_at) {
             self.find_suspects(context, source, inventory).await?;
         }
         self.suspects.retain(|folder, _| !existing.contains(folder));
         self.spared.retain(|folder| !existing.contains(folder));
         let due = self.suspects.iter().filter(|(_, suspect)| suspect.due <= listed_at);
-        let due = Vec::from_iter(due.map(|(folder, suspect)| (folder.clone(), suspect.may_mark)));
-        let each = async |(folder, may_mark)| -> Result<_> {
-            let last = if may_mark {
-                Some(mark(context, &folder, meta_lead).await?)
-            } else {
-                last_name(archive, &folder).await?
-            };
-            Ok((folder, last.filter(|name| name.kind == PointKind::Deleted)))
+        let due = Vec::from_iter(due.map(|(folder, suspect)| (folder.clone(), suspect.was_seen)));
+        let each = async |(folder, was_seen): (Folder, bool)| -> Result<_> {
+            if !was_seen {
+                let mark = last_name(archive, &folder).await?.filter(|name| name.kind == PointKind::Deleted);
+                if mark.is_some() || !is_complete {
+                    return Ok((folder, mark));
+                }
+                tracing::info!("The stream of {folder} is gone; it counts as deleted, and expires after the retention");
+            }
+            mark(context, &folder, meta_lead).await.map(|mark| (folder, Some(mark)))
         };
         let mut marks = stream::iter(due).map(each).buffer_unordered(REQUESTS_MAX);
         while let Some((folder, mark)) = marks.next().await.transpose()? {
@@ -137,8 +140,7 @@ impl Sweeper {
     }
 
     async fn find_suspects(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
-        let (archive, &Inventory { ref existing, is_complete, listed_at, round_at, .. }) =
-            (&context.archive, inventory);
+        let (archive, &Inventory { ref existing, listed_at, round_at, .. }) = (&context.archive, inventory);
         if !Rc::ptr_eq(&self.existed, existing) {
             self.listings_due = LISTINGS;
         }
@@ -156,8 +158,7 @@ impl Sweeper {
             let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
             let is_settled = |it| existing.contains(it) || self.gone.contains_key(it) || self.spared.contains(it);
             for (folder, due) in all.filter(|(folder, _)| !is_settled(*folder)) {
-                let suspect =
-                    Suspect { due, covered: self.round_at, may_mark: is_complete || self.existed.contains(folder) };
+                let suspect = Suspect { due, covered: self.round_at, was_seen: self.existed.contains(folder) };
                 self.suspects.entry(folder.clone()).or_insert(suspect);
             }
             self.listings_due -= 1;

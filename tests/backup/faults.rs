@@ -551,5 +551,10 @@ fn streams_whose_disk_is_missing_or_whose_record_is_damaged_do_not_count_as_dele
         back_up(&origin.server);
         assert_eq!(Vec::from_iter(archive.list().iter().map(|it| it["deleted"] == true)), [true, false]);
         assert_eq!(archive.restored("").api.messages("S"), 3);
+
+        origin.config.rewrite(&Origin::text(&archive, "").replace("leat {", "leat { accept_loss: true,"));
+        origin.restart();
+        back_up(&origin.server);
+        assert_eq!(archive.list()[1]["deleted"], true);
     }
 }

@@ -105,8 +105,7 @@ impl Exports {
         match task {
             Task::Sources(known, answer) => _ = answer.send(Ok(services.sources(known))),
             Task::MayLackStreams(answer) => {
-                let is_damaged = services.logs.iter().any(|log| log.store.was_damaged() || log.store.has_orphans());
-                let _ = answer.send(is_damaged || services.losses.iter().any(Losses::may_be_of_any_stream));
+                let _ = answer.send(services.losses.iter().any(Losses::may_be_of_any_stream));
             }
             Task::Watch(watcher) => self.watcher = Some((watcher, leaders_lost(services.logs))),
             Task::List(after, answer) => {

@@ -16,7 +16,7 @@ use crate::io::disk::layout::LOSSES;
 use crate::io::disk::regular_file;
 use crate::jetstream::KnownStream;
 use crate::storage::log::recovery::Repair;
-use crate::storage::log::{LogId, SegmentNo, Slot, StreamId};
+use crate::storage::log::{Kind, LogId, SegmentNo, Slot, StreamId};
 use crate::storage::store::Store;
 
 /// Enough for the numbers of some million streams.
@@ -32,6 +32,9 @@ pub(crate) struct Losses {
     open: Vec<Loss>,
     /// What later starts may go on missing.
     accepted: Vec<Extent>,
+    /// Damage may have taken the record that names a stream, and that is not accepted. The log is healthy without it.
+    #[serde(default)]
+    may_lack_records: bool,
     #[serde(skip)]
     remade: Remade,
 }
@@ -154,6 +157,16 @@ impl Loss {
     }
 }
 
+fn may_hide_stream(repair: &Repair) -> bool {
+    match repair {
+        Repair::DamagedRun { run, .. } => matches!(run.kind, Kind::StreamMeta | Kind::Snapshot),
+        _ => matches!(
+            repair,
+            Repair::OrphanedStream { .. } | Repair::LostBatches { .. } | Repair::DamagedCheckpoint { .. }
+        ),
+    }
+}
+
 fn is_there(store: &Store, of: StreamId) -> bool {
     store.stream(of).is_some() && !store.streams.is_set_aside(of)
 }
@@ -192,6 +205,7 @@ impl Losses {
                 losses.open.push(loss);
             }
         }
+        losses.may_lack_records = !accepts && (losses.may_lack_records || found.repairs.iter().any(may_hide_stream));
         let log = found.directory.display();
         for of in losses.affected(store) {
             tracing::error!("{label}: {log} lacks files that {} needs or may need", stream_name(store, of));
@@ -201,7 +215,10 @@ impl Losses {
             losses.accepted.extend(std::mem::take(&mut losses.open).into_iter().filter_map(|loss| loss.extent));
         }
         losses.fault(store, is_clustered).into_iter().for_each(|fault| tracing::error!("{label}: {fault}"));
-        if !read.is_ok_and(|former| former.open == losses.open && former.accepted == losses.accepted) {
+        if !read.is_ok_and(|former| {
+            (&former.open, &former.accepted, former.may_lack_records)
+                == (&losses.open, &losses.accepted, losses.may_lack_records)
+        }) {
             let content = serde_json::to_vec(&losses).expect("plain strings and numbers always serialise");
             if let Err(error) = regular_file::replace(found.directory, LOSSES, &content) {
                 tracing::error!("{label}: {} cannot be written, so the next start may differ: {error}", path.display());
@@ -222,7 +239,7 @@ impl Losses {
 
     /// Whether one that is not accepted may have taken streams of which nothing is left.
     pub(super) fn may_be_of_any_stream(&self) -> bool {
-        self.open.iter().any(|loss| loss.may_be_of_any_stream(false))
+        self.may_lack_records || self.open.iter().any(|loss| loss.may_be_of_any_stream(false))
     }
 
     /// What a health check says, if anything.

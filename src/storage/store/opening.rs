@@ -46,10 +46,6 @@ pub struct Report {
 }
 
 impl Store {
-    pub(crate) fn has_orphans(&self) -> bool {
-        self.streams.iter().any(|(_, slot)| slot.is_orphan())
-    }
-
     /// Opens a log with everything in it.
     ///
     /// # Errors
