@@ -204,6 +204,29 @@ fn publishers_go_on_while_the_format_cannot_be_raised_for_the_first_object() {
 }
 
 #[test]
+fn an_object_whose_record_is_damaged_is_not_taken_for_garbage() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({}));
+    for _ in 0..2 {
+        origin.grow(15);
+        await_archived(&origin.server);
+    }
+    origin.server.kill();
+    for path in super::files_below(&origin.server.dir().join("store")) {
+        let mut content = fs::read(&path).unwrap();
+        if let Some(at) = memchr::memmem::find(&content, b"tiers-jetstream") {
+            content[at] ^= 1;
+            fs::write(path, content).unwrap();
+        }
+    }
+    origin.restart();
+    origin.server.await_stderr("has lost the name of the object with messages 1 to");
+    assert!(archive.objects("points").is_empty());
+    origin.api.expect("STREAM.PURGE.S", &Value::Null);
+    wait_until("it is garbage now", TIMEOUT, || !archive.objects("points").is_empty());
+}
+
+#[test]
 fn nothing_moves_to_an_empty_archive_in_the_place_of_the_right_one() {
     let archive = Archive::directory();
     let mut origin = Origin::tiered(&archive, &json!({}));

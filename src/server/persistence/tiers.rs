@@ -62,6 +62,13 @@ impl Tiers {
             }
             TierTask::Objects(place, answer) => {
                 let SharedLog { store, groups, .. } = &services.logs[place.log];
+                if let Some((first, last)) = store.stream(place.of).and_then(|it| Some(it.gap_in_tier()?.into_inner()))
+                {
+                    let why = format!(
+                        "the store has lost the name of the object with messages {first} to {last}, so none is deleted"
+                    );
+                    return drop(answer.send(Err(Error::Failed(why))));
+                }
                 let tier = store.stream(place.of).and_then(|stream| stream.tier());
                 let _ = answer.send(tier.ok_or(Error::Gone).map(|tier| Objects {
                     folder: tier.folder.clone(),

@@ -311,6 +311,14 @@ impl Stream {
         self.segments_of(seq).chain(self.tier().into_iter().flat_map(move |tier| tier.segments_in(seq..=seq)))
     }
 
+    /// The first numbers between two objects with messages that are needed. Damage has taken the record of their object.
+    pub(crate) fn gap_in_tier(&self) -> Option<RangeInclusive<u64>> {
+        let objects = &self.tier()?.objects;
+        let starts = [1].into_iter().chain(objects.iter().map(|object| object.last_seq + 1));
+        let mut gaps = starts.zip(objects).map(|(start, next)| start..=next.first_seq - 1);
+        gaps.find(|seqs| self.next_needed(*seqs.start()).is_some_and(|seq| seqs.contains(&seq)))
+    }
+
     /// A snapshot may know it already.
     pub(super) fn apply_archived(&mut self, Archived { folder, object }: &Archived, observer: &mut impl Observer) {
         if object.revision <= self.tier().map_or(0, |tier| tier.revision) || object.last_seq > self.last {
