@@ -28,7 +28,7 @@ const READS_MAX: usize = 128;
 const STREAM_READS_MAX: usize = 64;
 /// Beyond both limits, so many more are for single messages.
 const SINGLE_READS_MAX: usize = 16;
-/// A stream that has no request may begin one up to so many. Busy ones would otherwise take each place that comes free.
+/// Up to so many, a stream may have one for a single message and one other. Busy ones would otherwise take each place that comes free.
 const FIRST_READS_MAX: usize = 512;
 const SCANS_MAX: usize = 64;
 /// Reports do not wait for a read that takes longer.
@@ -157,9 +157,10 @@ impl ArchiveReads {
     fn obstacle(&self, of: StreamId, demand: Demand) -> Option<u64> {
         let (mut own, mut all) = (self.under_way.iter().filter(|(_, read)| read.of == of), self.running());
         let count = own.clone().count();
+        let is_first = own.clone().all(|(_, read)| (read.bytes == 0) != (demand == Demand::Single));
         let (own_max, all_max) = match demand {
             Demand::Ahead => (STREAM_READS_MAX / 2, READS_MAX / 2),
-            _ if count == 0 => (1, FIRST_READS_MAX),
+            _ if is_first => (usize::MAX, FIRST_READS_MAX),
             Demand::Scan => (STREAM_READS_MAX, READS_MAX),
             Demand::Single => (STREAM_READS_MAX + SINGLE_READS_MAX, READS_MAX + SINGLE_READS_MAX),
         };
@@ -328,11 +329,18 @@ mod tests {
         let mut fill = |of, demand| {
             let before = reads.under_way.len();
             while reads.obstacle(of, demand).is_none() {
-                reads.ask(of, &TierFolder::default(), &Object::default(), 1, (demand, 0));
+                reads.ask(
+                    of,
+                    &TierFolder::default(),
+                    &Object::default(),
+                    1,
+                    (demand, u64::from(demand != Demand::Single)),
+                );
             }
             reads.under_way.len() - before
         };
         assert_eq!([first, second, quiet].map(|of| fill(of, Demand::Scan)), [STREAM_READS_MAX, STREAM_READS_MAX, 1]);
         assert_eq!(fill(first, Demand::Single), SINGLE_READS_MAX - 1);
+        assert_eq!(fill(quiet, Demand::Single), 1);
     }
 }
