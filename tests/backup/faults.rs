@@ -500,6 +500,8 @@ fn the_streams_of_an_account_that_has_lost_jetstream_are_named_as_left_out() {
     let now = run_within(ELECTION, &["backup", "now", "--server", &format!("SYS:x@{}", origin.server.addr())], &[]);
     assert!(now.stdout.contains("complete but for 1 stream that it does not serve"), "{}{}", now.stdout, now.stderr);
     origin.server.await_stderr("gets no further points: 'A > S'");
+    let as_user = run_within(TIMEOUT, &["backup", "now", "--server", &format!("A:x@{}", origin.server.addr())], &[]);
+    assert!(as_user.stderr.contains("has to be of the system account"), "{}", as_user.stderr);
 }
 
 #[test]

@@ -143,7 +143,10 @@ async fn ask_all(client: &Client, is_full: bool) -> Result<Vec<Backup>> {
     client.publish(&OwnedMessage { subject, reply: inbox.into(), headers: Vec::new(), payload }).await;
     client.flush().await?;
     let limit = |all: &[Backup]| if all.is_empty() || !silent(all).is_empty() { FIRST_TIMEOUT } else { NEXT_TIMEOUT };
-    while let Ok(Some(answer)) = timeout(limit(&all), answers.next()).await {
+    // An empty answer says that nobody listens.
+    while let Ok(Some(answer)) = timeout(limit(&all), answers.next()).await
+        && !answer.payload.is_empty()
+    {
         all.push(Backup::new(
             serde_json::from_slice(&answer.payload).map_err(|error| format!("an answer makes no sense: {error}"))?,
         ));

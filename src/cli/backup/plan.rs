@@ -23,15 +23,16 @@ pub(super) fn choose<'a>(catalog: &'a Catalog, choice: &Choice) -> Result<(Vec<&
             Standing::Present | Standing::Deleted => chosen.push(holder),
         }
         for other in others {
-            if other.time > holder.point.made_at() {
-                // It has not simply come before the holder: a volume was restored.
+            let is_original = other.point.created == holder.point.created;
+            if other.time > holder.point.made_at() || other.standing == Standing::Present && !is_original {
+                // It has not simply come before the holder: a volume was restored, or it was lost.
                 leave_out(&format!(
                     "{}: another stream of that name, which --at {} has",
                     title(other),
                     text(other.time)
                 ));
-            } else if other.point.created != holder.point.created {
-                // Otherwise it is what the holder was restored from.
+            } else if !is_original {
+                // An original is what the holder was restored from.
                 deleted += 1;
             }
         }
