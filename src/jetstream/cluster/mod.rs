@@ -88,7 +88,6 @@ use tokio::sync::oneshot;
 
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
-use self::assignment_checks::AssignmentChecks;
 use self::balance::Balance;
 use self::bridge::BridgedAnswer;
 pub(super) use self::bridge::bridge_answer;
@@ -289,7 +288,6 @@ pub(super) struct Cluster {
     pending_requests: PendingRequests,
     replicas: Replicas,
     definitions: definitions::Requests,
-    assignment_checks: AssignmentChecks,
     succession: Succession,
     balance: Balance,
     handovers: Handovers,
@@ -381,7 +379,6 @@ impl Cluster {
             // A server that is outside offers what it has when it enters.
             replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }, found, trust),
             definitions: definitions::Requests::default(),
-            assignment_checks: AssignmentChecks::default(),
             succession,
             balance: Balance::default(),
             handovers: Handovers::default(),
@@ -412,7 +409,7 @@ impl Cluster {
 
     pub(super) fn check_assignment(&mut self, stream: Identity, answer: oneshot::Sender<AssignmentVerdict>) {
         if self.is_active {
-            self.assignment_checks.add(stream, answer);
+            self.replicas.checks.add(stream, answer);
         } else {
             let _ = answer.send(AssignmentVerdict::Unknown);
         }
@@ -660,7 +657,7 @@ impl Cluster {
             Message::CheckAssignment { ticket, stream } => {
                 self.if_leading(context, |session, _| session.check_assignment(from, ticket, &stream))
             }
-            Message::AssignmentChecked { ticket, verdict } => self.assignment_checks.answered(ticket, verdict),
+            Message::AssignmentChecked { ticket, verdict } => self.replicas.checks.answered(ticket, verdict),
             Message::Declined { account, name, reason } => self.replicas.declined(&(account, name), &reason),
         }
     }
@@ -880,7 +877,7 @@ impl Cluster {
             updates,
             pending_requests,
             oversized,
-            self.assignment_checks.turn(context, &self.peers, self.meta.id()),
+            self.replicas.checks.turn(context, &self.peers, self.meta.id()),
             self.requests.delayed.release(context),
             self.requests.requesters.turn(context),
             self.requests.held_deletions.turn(context, &self.directory, &self.peers),

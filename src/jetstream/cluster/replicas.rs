@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::assignment_checks::AssignmentChecks;
 use super::confirmation::Confirmation;
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Message, Offer, Question};
@@ -82,6 +83,7 @@ pub(super) struct Replicas {
     deferred: BTreeSet<u64>,
     trust: Trust,
     pub(super) confirmation: Confirmation,
+    pub(super) checks: AssignmentChecks,
     pub(super) suspicion_end: Option<Tick>,
     /// Streams with greater numbers were assigned after all that this store may have had, and lost.
     pub(super) unseen_after: Option<u64>,

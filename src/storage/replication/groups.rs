@@ -122,6 +122,7 @@ impl Groups {
             load: Load::NONE,
             has_advanced: false,
             elections: Elections::default(),
+            values_times: BTreeMap::new(),
         };
         Self {
             me: None,
@@ -288,6 +289,7 @@ impl Groups {
             self.by_id.remove(&id);
         }
         self.dormant.remove(&of);
+        self.common.values_times.remove(&of);
         self.common.events.retain(|event| event.of() != of);
         let Some(slot) = self.slots.remove(&of) else { return };
         self.cached_bytes -= slot.cached_bytes;
@@ -362,7 +364,8 @@ impl Groups {
 
     /// A group without messages has committed a value of this time. Of two histories, that with the later one goes on.
     pub(crate) fn date_values(&mut self, of: StreamId, time: Time) {
-        self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.date_values(time));
+        let latest = self.common.values_times.entry(of).or_insert(time);
+        *latest = time.max(*latest);
     }
 
     pub(crate) fn elections(&self) -> Elections {

@@ -19,7 +19,6 @@
 //! is told the members. Unless it votes among them, it is superseded, also if it has been taken in again as a learner.
 
 use super::{Context, Group};
-use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
@@ -146,12 +145,9 @@ impl Group {
         has_other || self.is_contradicted(cx, lineage.ids().filter(|id| id.index <= at.index).chain([at]))
     }
 
-    pub(in crate::storage::replication) fn date_values(&mut self, time: Time) {
-        self.values_time = self.values_time.max(Some(time));
-    }
-
     pub(super) fn claim(&self, cx: &Context<'_>) -> Claim {
-        let last_time = cx.store.stream(self.of).and_then(|stream| stream.last_time()).or(self.values_time);
+        let last_time = cx.store.stream(self.of).and_then(|stream| stream.last_time());
+        let last_time = last_time.or_else(|| cx.common.values_times.get(&self.of).copied());
         Claim {
             is_sure: !self.state.is_in_doubt,
             last_time: last_time.and_then(|time| time.try_into().ok()).unwrap_or(0),

@@ -19,7 +19,7 @@ mod sending;
 mod space;
 mod stranded;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
 use std::ops::{Range, RangeInclusive};
 
@@ -79,6 +79,8 @@ pub(super) struct Common {
     /// A leader has applied entries or confirmed reads: answers may be waiting.
     pub(super) has_advanced: bool,
     pub(super) elections: Elections,
+    /// See [`Groups::date_values`](super::Groups::date_values).
+    pub(super) values_times: BTreeMap<StreamId, Time>,
 }
 
 /// What a group works with.
@@ -130,8 +132,6 @@ pub(super) struct Group {
     led_terms: RangeInclusive<u64>,
     /// The last term whose leader has answered an inquiry, or 0.
     reported_term: u64,
-    /// See [`Groups::date_values`](super::Groups::date_values).
-    values_time: Option<Time>,
     following: Following,
     leading: Option<Box<Leading>>,
     doubt: Option<Box<Doubt>>,
@@ -254,7 +254,6 @@ impl Group {
             leader: None,
             led_terms: 0..=0,
             reported_term: 0,
-            values_time: None,
             following: Following::new(now),
             leading: None,
             doubt: None,
