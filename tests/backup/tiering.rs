@@ -227,6 +227,27 @@ fn an_object_whose_record_is_damaged_is_not_taken_for_garbage() {
 }
 
 #[test]
+fn no_garbage_is_deleted_while_an_object_that_the_stream_needs_is_missing() {
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({}));
+    origin.grow(30);
+    await_archived(&origin.server);
+    origin.server.kill();
+    // As an object whose record is lost, beside a list that has its predecessor.
+    let kept = archive.objects("data");
+    let aside = |path: &std::path::Path| path.with_extension("aside");
+    kept.iter().for_each(|path| fs::rename(path, aside(path)).unwrap());
+    let unknown = kept[0].with_file_name(format!("{:019}-{:016x}", 1, 1));
+    fs::write(&unknown, "a successor").unwrap();
+    origin.config.rewrite(&text(&archive, "100ms"));
+    origin.restart();
+    wait_until("it has looked often", TIMEOUT, || metric(&origin.server, "leat_tiering_requests_total") > 40);
+    assert!(unknown.exists());
+    kept.iter().for_each(|path| fs::rename(aside(path), path).unwrap());
+    wait_until("it is deleted", TIMEOUT, || !unknown.exists());
+}
+
+#[test]
 fn nothing_moves_to_an_empty_archive_in_the_place_of_the_right_one() {
     let archive = Archive::directory();
     let mut origin = Origin::tiered(&archive, &json!({}));

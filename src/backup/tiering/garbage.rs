@@ -34,22 +34,26 @@ pub(super) async fn collect(context: &Context, (shard, place): (usize, Place)) -
     if objects.term.is_some() && !marks.is_empty() {
         ask(&**shards, shard, |answer| Task::Confirm(place, objects.term, answer)).await?;
     }
+    let stored = archive.data_names(&vault.folder).await?.into_iter();
+    let stored = HashSet::<_>::from_iter(stored.map(|(revision, random)| (revision as u64, random)));
+    // If damage has taken the record of a successor, the list has the objects before it, and the only copy passes for garbage.
+    let may_delete = objects.names.is_subset(&stored);
     for mark in &marks {
         match names_in(archive, &vault, *mark).await?.filter(|names| names.iter().all(is_garbage)) {
-            Some(names) if mark.time > now() - retention_ns => {
+            Some(names) if mark.time > now() - retention_ns || !may_delete => {
                 marked.extend(names);
                 continue;
             }
             Some(names) => {
-                archive.delete(&Vec::from_iter(names.into_iter().map(|name| vault.path(name)))).await?;
+                archive.delete(&Vec::from_iter(names.iter().map(|name| vault.path(*name)))).await?;
+                marked.extend(names);
             }
             None => has_objected = true,
         }
         archive.delete(&[vault.folder.point(*mark)]).await?;
     }
     let mut content = Vec::new();
-    for name in archive.data_names(&vault.folder).await?.into_iter().map(|(revision, random)| (revision as u64, random))
-    {
+    for name in stored {
         if is_garbage(&name) && !marked.contains(&name) {
             [name.0, name.1].into_iter().for_each(|number| put(&mut content, number));
         }
