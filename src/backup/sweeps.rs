@@ -114,7 +114,7 @@ impl Sweeps {
         let spared = sweeper.count_spared();
         if std::mem::replace(&mut swept.spared, spared) < spared {
             tracing::warn!(
-                "{}: the store is damaged, so {spared} of the folders in {source} stay although it lacks their streams; see leat manual recovery",
+                "{}: the store is damaged, so {spared} of the folders in {source} stay although it lacks their streams; restore those, then start once with --accept_loss",
                 shared.duty.name()
             );
         }

@@ -558,5 +558,13 @@ fn streams_whose_disk_is_missing_or_whose_record_is_damaged_do_not_count_as_dele
         origin.restart();
         back_up(&origin.server);
         assert_eq!(archive.list()[1]["deleted"], true);
+
+        origin.create("UNSEEN", &json!({}));
+        back_up(&origin.server);
+        origin.api.expect("STREAM.DELETE.UNSEEN", &Value::Null);
+        origin.config.rewrite(&Origin::text(&archive, ""));
+        origin.restart();
+        back_up(&origin.server);
+        assert_eq!(archive.list()[2]["deleted"], true);
     }
 }

@@ -35,6 +35,9 @@ pub(crate) struct Losses {
     /// Damage may have taken the record that names a stream, and that is not accepted. The log is healthy without it.
     #[serde(default)]
     may_lack_records: bool,
+    /// The findings of that kind which are accepted. Later starts may make them again.
+    #[serde(default)]
+    accepted_records: BTreeSet<String>,
     #[serde(skip)]
     remade: Remade,
 }
@@ -205,7 +208,13 @@ impl Losses {
                 losses.open.push(loss);
             }
         }
-        losses.may_lack_records = !accepts && (losses.may_lack_records || found.repairs.iter().any(may_hide_stream));
+        let mut hiding = found.repairs.iter().filter(|repair| may_hide_stream(repair)).map(Repair::to_string);
+        if accepts {
+            losses.accepted_records.extend(hiding);
+            losses.may_lack_records = false;
+        } else {
+            losses.may_lack_records |= hiding.any(|finding| !losses.accepted_records.contains(&finding));
+        }
         let log = found.directory.display();
         for of in losses.affected(store) {
             tracing::error!("{label}: {log} lacks files that {} needs or may need", stream_name(store, of));
@@ -215,14 +224,11 @@ impl Losses {
             losses.accepted.extend(std::mem::take(&mut losses.open).into_iter().filter_map(|loss| loss.extent));
         }
         losses.fault(store, is_clustered).into_iter().for_each(|fault| tracing::error!("{label}: {fault}"));
-        if !read.is_ok_and(|former| {
-            (&former.open, &former.accepted, former.may_lack_records)
-                == (&losses.open, &losses.accepted, losses.may_lack_records)
-        }) {
-            let content = serde_json::to_vec(&losses).expect("plain strings and numbers always serialise");
-            if let Err(error) = regular_file::replace(found.directory, LOSSES, &content) {
-                tracing::error!("{label}: {} cannot be written, so the next start may differ: {error}", path.display());
-            }
+        let content = |it: &Self| serde_json::to_vec(it).expect("plain strings and numbers always serialise");
+        if !read.is_ok_and(|former| content(&former) == content(&losses))
+            && let Err(error) = regular_file::replace(found.directory, LOSSES, &content(&losses))
+        {
+            tracing::error!("{label}: {} cannot be written, so the next start may differ: {error}", path.display());
         }
         losses
     }
