@@ -537,6 +537,24 @@ fn one_message_of_a_bucket_takes_two_requests_and_a_backup_has_them_all() {
 }
 
 #[test]
+fn gets_with_close_numbers_read_nothing_ahead() {
+    let archive = Archive::directory();
+    // So that all is in one object.
+    let mut origin = Origin::start_with("jetstream { store_dir: store }");
+    origin.create("S", &json!({}));
+    origin.grow(100);
+    origin.config.rewrite(&text(&archive, "1h"));
+    origin.restart();
+    await_archived(&origin.server);
+    origin.restart();
+    for seq in [30, 40] {
+        assert_eq!(origin.get(&json!({"seq": seq}))["message"]["seq"], seq);
+    }
+    archive.objects("data").iter().for_each(|path| fs::remove_file(path).unwrap());
+    assert_eq!(origin.get(&json!({"seq": 50}))["error"]["err_code"], 10051);
+}
+
+#[test]
 fn a_new_replica_copies_only_the_local_part_and_can_lead() {
     let archive = Archive::directory();
     let mut cluster = Cluster::start_with(&[1, 2, 1], |_, settings| settings.top += &block(&archive, "1h"));

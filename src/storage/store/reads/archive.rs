@@ -84,6 +84,7 @@ pub(in crate::storage::store) struct ArchiveReads {
 struct UnderWay {
     of: StreamId,
     seqs: RangeInclusive<u64>,
+    demand: Demand,
     bytes: u64,
     waiters: Vec<Wake>,
     state: State,
@@ -140,8 +141,8 @@ impl ArchiveReads {
             seqs: seqs.clone(),
             demand,
         });
-        self.under_way
-            .insert(self.last_id, UnderWay { of, seqs: seqs.clone(), bytes, waiters: Vec::new(), state: State::Asked });
+        let read = UnderWay { of, seqs: seqs.clone(), demand, bytes, waiters: Vec::new(), state: State::Asked };
+        self.under_way.insert(self.last_id, read);
         *seqs.end()
     }
 
@@ -157,7 +158,7 @@ impl ArchiveReads {
     fn obstacle(&self, of: StreamId, demand: Demand) -> Option<u64> {
         let (mut own, mut all) = (self.under_way.iter().filter(|(_, read)| read.of == of), self.running());
         let count = own.clone().count();
-        let is_first = own.clone().all(|(_, read)| (read.bytes == 0) != (demand == Demand::Single));
+        let is_first = own.clone().all(|(_, read)| (read.demand == Demand::Single) != (demand == Demand::Single));
         let (own_max, all_max) = match demand {
             Demand::Ahead => (STREAM_READS_MAX / 2, READS_MAX / 2),
             _ if is_first => (usize::MAX, FIRST_READS_MAX),
@@ -288,7 +289,7 @@ impl Reader<'_> {
         self.agenda.has_found = true;
         match outcome.and_then(|runs| Some(runs).filter(has_first).ok_or(ArchiveFault::Gone(first))) {
             Ok(runs) => {
-                let queue = if read.bytes == 0 { Queue::Kept } else { Queue::Probation };
+                let queue = if read.demand == Demand::Single { Queue::Kept } else { Queue::Probation };
                 runs.into_iter().for_each(|run| self.cache.insert_archived(of, run.0, queue));
             }
             Err(fault) => {
@@ -329,13 +330,7 @@ mod tests {
         let mut fill = |of, demand| {
             let before = reads.under_way.len();
             while reads.obstacle(of, demand).is_none() {
-                reads.ask(
-                    of,
-                    &TierFolder::default(),
-                    &Object::default(),
-                    1,
-                    (demand, u64::from(demand != Demand::Single)),
-                );
+                reads.ask(of, &TierFolder::default(), &Object::default(), 1, (demand, 0));
             }
             reads.under_way.len() - before
         };

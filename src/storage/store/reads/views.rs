@@ -246,7 +246,9 @@ impl Reader<'_> {
         let Lookup::Found { block, .. } = stream.locate(seq) else {
             return Ok(if stream.was_damaged(seq) { Got::Unreadable(ReadError::Damaged(seq)) } else { Got::Nothing });
         };
-        let pattern = Pattern::of_step(self.streams.slot(of).map_or(u64::MAX, |slot| slot.got.abs_diff(seq)));
+        // Behind a slow link, reading ahead in the archive would cost a get more time than its client waits.
+        let slot = self.streams.slot(of).filter(|_| seq > stream.archived_upto());
+        let pattern = Pattern::of_step(slot.map_or(u64::MAX, |slot| slot.got.abs_diff(seq)));
         // Each read has a buffer, and more than the cache can keep would have to be read again.
         if self.reads.get_reads.bytes >= GET_READS_BYTES_MIN.max(self.cache.figures().limit / 2)
             && block.position.is_some_and(|position| !self.cache.holds(position))
