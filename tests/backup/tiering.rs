@@ -185,22 +185,33 @@ fn erasures_that_follow_each_other_do_not_each_cost_a_copy_of_their_object() {
 
 #[test]
 fn publishers_go_on_while_the_format_cannot_be_raised_for_the_first_object() {
-    let (archive, unprivileged) = (Archive::directory(), Sandbox { is_unprivileged: true, ..Sandbox::default() });
-    let config = Config::new(&text(&archive, "1h"));
-    let server = config.server().shards(2).monitor().within(unprivileged).start();
-    let set_mode = |server: &Server, mode| {
-        fs::set_permissions(server.dir().join("store"), fs::Permissions::from_mode(mode)).unwrap()
-    };
-    let mut origin = Origin { api: JsApi::new(server.requester()), server, config };
-    origin.create("S", &json!({}));
-    set_mode(&origin.server, 0o500);
+    let archive = Archive::directory();
+    let mut origin = Origin::tiered(&archive, &json!({}));
+    let in_the_way = ["log-000", "log-001"].map(|log| origin.server.dir().join(format!("store/{log}/store.json.new")));
+    in_the_way.iter().for_each(|path| fs::create_dir(path).unwrap());
     origin.grow(20);
     wait_until("health says so", TIMEOUT, || origin.server.get("/healthz").body.contains("cannot be raised"));
     origin.grow(20);
     assert!(archive.objects("data").is_empty());
-    set_mode(&origin.server, 0o700);
+    in_the_way.iter().for_each(|path| fs::remove_dir(path).unwrap());
     await_archived(&origin.server);
     assert_delivers(&mut origin.api, "S", &json!({}), 1..=40);
+}
+
+/// A follower that could not raise it would hold up its whole log.
+#[test]
+fn the_format_is_raised_without_the_right_to_write_to_the_directory_of_the_store() {
+    let (archive, unprivileged) = (Archive::directory(), Sandbox { is_unprivileged: true, ..Sandbox::default() });
+    let config = Config::new(&text(&archive, "1h"));
+    let server = config.server().shards(2).monitor().within(unprivileged).start();
+    let store = server.dir().join("store");
+    let mut origin = Origin { api: JsApi::new(server.requester()), server, config };
+    origin.create("S", &json!({}));
+    fs::set_permissions(&store, fs::Permissions::from_mode(0o500)).unwrap();
+    origin.grow(40);
+    await_archived(&origin.server);
+    fs::set_permissions(&store, fs::Permissions::from_mode(0o700)).unwrap();
+    assert!(fs::read_to_string(store.join("store.json")).unwrap().contains(r#""format":11"#));
 }
 
 #[test]

@@ -109,14 +109,14 @@ impl Identity {
         crc32fast::hash(format!("{} {} {}", self.format, self.store, self.logs).as_bytes())
     }
 
+    fn text(&self) -> Vec<u8> {
+        [serde_json::to_vec(self).expect("plain strings and numbers always serialise"), b"\n".to_vec()].concat()
+    }
+
     /// Writes it to a directory.
     pub(crate) fn write(&self, directory: &Path) -> Result<(), IdentityError> {
-        let write = || {
-            let mut text = serde_json::to_vec(self)?;
-            text.push(b'\n');
-            regular_file::replace(directory, IDENTITY, &text)
-        };
-        write().map_err(|error| IdentityError::Io(directory.join(format!("{IDENTITY}{ON_ITS_WAY}")), error))
+        regular_file::replace(directory, IDENTITY, &self.text())
+            .map_err(|error| IdentityError::Io(directory.join(format!("{IDENTITY}{ON_ITS_WAY}")), error))
     }
 }
 
@@ -168,7 +168,7 @@ pub(crate) fn update(directory: &Path, logs: u16) -> Result<(), IdentityError> {
 }
 
 /// Gives the store of the log in `directory` at least this format. Every version refuses a store of which any
-/// identity has a later format; the log's copy has it too if there is room, in case the store's own is lost.
+/// identity has a later format, so the log's copy is enough. On a full disk the store's own is.
 ///
 /// # Errors
 /// When a file cannot be read or written, or neither is sound.
@@ -190,10 +190,16 @@ pub(crate) fn allow(directory: &Path, format: Format) -> Result<(), IdentityErro
         }
         _ => Identity::new(raised).write(directory),
     };
-    raise(directories[0], found[0])?;
+    // If a crash tears that, it is written anew from a copy.
+    let in_place = |error| {
+        let has_both = found.iter().all(|file| file.sound().is_some());
+        let overwrite = || regular_file::overwrite(&directories[0].join(IDENTITY), &Identity::new(raised).text());
+        if has_both && overwrite().is_ok() { Ok(()) } else { Err(error) }
+    };
+    let of_store = raise(directories[0], found[0]).or_else(in_place);
     match raise(directories[1], found[1]) {
         // A log that waited for room for its copy could not be emptied either.
-        Err(IdentityError::Io(_, error)) if is_disk_full(&error) => Ok(()),
+        Err(IdentityError::Io(_, error)) if is_disk_full(&error) => of_store,
         outcome => outcome,
     }
 }
@@ -330,6 +336,7 @@ mod tests {
         [dir.path(), &log].iter().for_each(|directory| fs::create_dir(directory.join("store.json.new")).unwrap());
         allow(&log, Format::Compressed).unwrap();
         assert!(allow(&log, Format::Replicated).is_err());
+        assert_eq!(read(dir.path()).unwrap().sound().unwrap().format, Format::Replicated, "in its place");
     }
 
     #[test]

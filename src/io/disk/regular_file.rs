@@ -89,11 +89,19 @@ pub(crate) fn replace(directory: &Path, name: &str, content: &[u8]) -> io::Resul
 /// over.
 fn write_new(directory: &Path, name: &str, content: &[u8]) -> io::Result<PathBuf> {
     let new = directory.join(format!("{name}{ON_ITS_WAY}"));
-    let file = open(OpenOptions::new().write(true).create(true).truncate(false), 0, &new)?;
+    overwrite(&new, content)?;
+    Ok(new)
+}
+
+/// Writes a file in its place, and flushes it. If it is there, that needs no space and no right to its directory.
+///
+/// # Errors
+/// When that fails. It may be damaged then.
+pub(crate) fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
+    let file = open(OpenOptions::new().write(true).create(true).truncate(false), 0, path)?;
     file.write_all_at(content, 0)?;
     file.set_len(content.len() as u64)?;
-    file.sync_all()?;
-    Ok(new)
+    file.sync_all()
 }
 
 /// As [`replace`], and keeps what was there before for the next time, under the name of what is on its way: a disk that
