@@ -215,26 +215,31 @@ fn the_format_is_raised_without_the_right_to_write_to_the_directory_of_the_store
 }
 
 #[test]
-fn an_object_whose_record_is_damaged_is_not_taken_for_garbage() {
-    let archive = Archive::directory();
-    let mut origin = Origin::tiered(&archive, &json!({}));
-    for _ in 0..2 {
-        origin.grow(15);
-        await_archived(&origin.server);
-    }
-    origin.server.kill();
-    for path in super::files_below(&origin.server.dir().join("store")) {
-        let mut content = fs::read(&path).unwrap();
-        if let Some(at) = memchr::memmem::find(&content, b"tiers-jetstream") {
-            content[at] ^= 1;
+fn an_object_outlasts_damage_to_one_of_its_records_and_is_kept_without_both() {
+    for damaged in [1, 2] {
+        let archive = Archive::directory();
+        let mut origin = Origin::tiered(&archive, &json!({}));
+        for _ in 0..2 {
+            origin.grow(15);
+            await_archived(&origin.server);
+        }
+        origin.server.kill();
+        for path in super::files_below(&origin.server.dir().join("store")) {
+            let mut content = fs::read(&path).unwrap();
+            let records = Vec::from_iter(memchr::memmem::find_iter(&content, b"tiers-jetstream").take(damaged));
+            records.into_iter().for_each(|at| content[at] ^= 1);
             fs::write(path, content).unwrap();
         }
+        origin.restart();
+        if damaged == 1 {
+            assert_delivers(&mut origin.api, "S", &json!({}), 1..=30);
+            continue;
+        }
+        origin.server.await_stderr("has lost the name of the object with messages 1 to");
+        assert!(archive.objects("points").is_empty());
+        origin.api.expect("STREAM.PURGE.S", &Value::Null);
+        wait_until("it is garbage now", TIMEOUT, || !archive.objects("points").is_empty());
     }
-    origin.restart();
-    origin.server.await_stderr("has lost the name of the object with messages 1 to");
-    assert!(archive.objects("points").is_empty());
-    origin.api.expect("STREAM.PURGE.S", &Value::Null);
-    wait_until("it is garbage now", TIMEOUT, || !archive.objects("points").is_empty());
 }
 
 #[test]

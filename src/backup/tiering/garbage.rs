@@ -36,7 +36,7 @@ pub(super) async fn collect(context: &Context, (shard, place): (usize, Place)) -
     }
     let stored = archive.data_names(&vault.folder).await?.into_iter();
     let stored = HashSet::<_>::from_iter(stored.map(|(revision, random)| (revision as u64, random)));
-    // If damage has taken the record of a successor, the list has the objects before it, and the only copy passes for garbage.
+    // If damage has taken both records of a successor, the list has the objects before it, and the only copy passes for garbage.
     let may_delete = objects.names.is_subset(&stored);
     for mark in &marks {
         match names_in(archive, &vault, *mark).await?.filter(|names| names.iter().all(is_garbage)) {

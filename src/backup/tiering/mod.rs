@@ -33,8 +33,14 @@ use crate::storage::stream::TierFolder;
 pub(crate) enum TierTask {
     /// Where reads go from now on. Without that they fail. They wait for the first of these tasks.
     Attach(Option<ReadSender>),
-    /// The next page of the streams that have a policy or objects, behind that place. The number is `pause_ns`.
-    Survey(Option<Place>, Arc<Policies>, i64, Answer<(Vec<Surveyed>, Option<Place>)>),
+    /// The next page of the streams that have a policy or objects, behind that place.
+    Survey {
+        after: Option<Place>,
+        policies: Arc<Policies>,
+        /// As for a plan.
+        pause_ns: i64,
+        answer: Answer<(Vec<Surveyed>, Option<Place>)>,
+    },
     /// Answered when the stream has committed what it had decided; with `None` if it has no object to write.
     Plan {
         place: Place,
@@ -45,6 +51,7 @@ pub(crate) enum TierTask {
         prefers_successor: bool,
         answer: Answer<Option<(Plan, Hold)>>,
     },
+    /// Answered with whether the stream has taken the object, when it has recorded that twice.
     Commit(Place, TierFolder, Box<Plan>, Answer<bool>),
     Objects(Place, Answer<Objects>),
     /// The place is that of the log.

@@ -140,9 +140,8 @@ impl Mover<'_> {
         for shard in 0..shards.count() {
             let mut next = Some(None);
             while let Some(after) = next {
-                let task = |answer| {
-                    Task::Tier(TierTask::Survey(after, self.policies.clone(), garbage::round_ns(&self.context), answer))
-                };
+                let (policies, pause_ns) = (self.policies.clone(), garbage::round_ns(&self.context));
+                let task = |answer| Task::Tier(TierTask::Survey { after, policies, pause_ns, answer });
                 let (page, more) = ask(shards, shard, task).await?;
                 for surveyed in page {
                     let folder = first_folder(sources.iter().map(|state| &state.source), &surveyed);

@@ -176,7 +176,7 @@ impl Exports {
             watcher.notify_one();
         }
         due.again |= !self.jobs.is_empty() && self.go_on(now, logs);
-        if self.tiers.plan(now, logs) || !self.jobs.is_empty() {
+        if self.tiers.go_on(now, logs) || !self.jobs.is_empty() {
             due.deadline = due.deadline.into_iter().chain([now.tick() + POLL_NS]).min();
         }
     }

@@ -18,6 +18,7 @@ pub(super) struct Tiers {
     sender: Option<Option<ReadSender>>,
     /// They wait for a commit.
     plannings: Vec<Planning>,
+    commits: Vec<(Place, Answer<bool>)>,
     /// The log says that a read has failed because no archive is open.
     has_complained: bool,
 }
@@ -40,7 +41,7 @@ impl Tiers {
             TierTask::Attach(sender) => {
                 (self.has_complained, self.sender) = (self.has_complained && sender.is_none(), Some(sender))
             }
-            TierTask::Survey(after, policies, pause_ns, answer) => {
+            TierTask::Survey { after, policies, pause_ns, answer } => {
                 let (places, next) = services.page(after);
                 let _ = answer.send(Ok((
                     places.into_iter().filter_map(|place| survey(services, &policies, pause_ns, place)).collect(),
@@ -57,8 +58,10 @@ impl Tiers {
                 self.plannings.push(Planning { place, keep, pause_ns, random, prefers_successor, answer });
             }
             TierTask::Commit(place, folder, plan, answer) => {
-                let outcome = services.logs[place.log].store.tiering().commit(now, place.of, folder, &plan);
-                let _ = answer.send(outcome.map_err(|why| Error::Failed(why.to_owned())));
+                match services.logs[place.log].store.tiering().commit(now, place.of, folder, &plan) {
+                    Ok(true) => self.commits.push((place, answer)),
+                    outcome => _ = answer.send(outcome.map_err(|why| Error::Failed(why.to_owned()))),
+                }
             }
             TierTask::Objects(place, answer) => {
                 let SharedLog { store, groups, .. } = &services.logs[place.log];
@@ -85,7 +88,13 @@ impl Tiers {
 
     /// Comes before the stores have their turn. Returns whether a task still waits.
     #[inline]
-    pub(super) fn plan(&mut self, now: &Clock, logs: &mut [SharedLog]) -> bool {
+    pub(super) fn go_on(&mut self, now: &Clock, logs: &mut [SharedLog]) -> bool {
+        for (place, answer) in std::mem::take(&mut self.commits) {
+            match logs[place.log].store.tiering().repeat(now, place.of) {
+                Poll::Ready(()) => _ = answer.send(Ok(true)),
+                Poll::Pending => self.commits.extend((!answer.is_closed()).then_some((place, answer))),
+            }
+        }
         for planning @ Planning { place, keep, pause_ns, random, prefers_successor, .. } in
             std::mem::take(&mut self.plannings)
         {
@@ -98,7 +107,7 @@ impl Tiers {
                 Poll::Pending => self.plannings.extend((!planning.answer.is_closed()).then_some(planning)),
             }
         }
-        !self.plannings.is_empty()
+        !self.plannings.is_empty() || !self.commits.is_empty()
     }
 
     /// Comes after the turn of a store. Returns whether that needs another one.

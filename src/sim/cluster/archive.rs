@@ -103,6 +103,7 @@ impl Mover {
                 // A small cache keeps what was read only until the next turn.
                 Upload::Planning(_) | Upload::Sending(..) | Upload::Pausing if now < due => (due, upload),
                 Upload::Planning(random) => {
+                    let _ = store.tiering().repeat(clock, of);
                     match store.tiering().plan(clock, of, archive.keep, 0, random, rng.bool()) {
                         Poll::Pending => (now + 5 * MS, upload),
                         Poll::Ready(Some(planned)) => {

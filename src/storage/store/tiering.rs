@@ -12,7 +12,7 @@ use super::{Barrier, Hold, Store, StreamSlot};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::config::queues::Keep;
 use crate::storage::log::{Format, Message, StreamId};
-use crate::storage::stream::{Accounting, Archived, Object, Stream, Tier, TierFolder};
+use crate::storage::stream::{Accounting, Archived, Full, Object, Stream, Tier, TierFolder};
 
 /// An object takes no further message then.
 const OBJECT_BYTES: u64 = if cfg!(test) { 300 << 10 } else { 32 << 20 };
@@ -42,6 +42,8 @@ pub(super) struct Upload {
     seqs: Option<RangeInclusive<u64>>,
     erased: BTreeSet<u64>,
     behind_until: Option<Tick>,
+    /// From its decision until that is [repeated](Tiering::repeat).
+    decided: Option<Arc<Archived>>,
 }
 
 /// An object that is to be written. It [takes](Plan::take) the messages of its [`Hold`].
@@ -252,6 +254,8 @@ impl Tiering<'_> {
     ) -> Result<bool, &'static str> {
         let Some(term) = self.slot(of).map(StreamSlot::term) else { return Ok(false) };
         let (mut object, store) = (plan.object, &mut *self.0);
+        let tier = store.streams.existing(of).stream.tier();
+        let succeeds_tainted = tier.is_some_and(|tier| tier.objects_in(object.seqs()).any(|former| former.is_tainted));
         let upload =
             store.streams.uploads.get_mut(&of).filter(|it| (it.random, it.term) == (Some(object.random), term));
         let Some(upload) = upload else { return Ok(false) };
@@ -259,17 +263,36 @@ impl Tiering<'_> {
         (upload.random, upload.seqs) = (None, None);
         if plan.excess.is_some() {
             upload.behind_until = (object.plain_bytes >= OBJECT_BYTES).then(|| now.tick() + BEHIND_NS);
-        } else if let Some(tier) = store.streams.existing(of).stream.tier()
-            && tier.objects_in(object.seqs()).any(|former| former.is_tainted)
-        {
+        } else if succeeds_tainted {
             object.erased_at = seconds(now.time());
         }
-        let Some((stream, draft, mut recorder)) = store.writer().decide(now, of) else { return Ok(false) };
-        let decided = draft.on(stream).archive(Arc::new(Archived { folder, object }), RECORD_BYTES, &mut recorder);
-        decided.map_err(|_| "the disk is full")?;
-        store.log.expect_growth(RECORD_BYTES);
-        store.writer().decided(of, &[]);
+        let archived = upload.decided.insert(Arc::new(Archived { folder, object })).clone();
+        self.record(now, of, archived).map_err(|Full| "the disk is full")
+    }
+
+    fn record(&mut self, now: &Clock, of: StreamId, archived: Arc<Archived>) -> Result<bool, Full> {
+        let Some((stream, draft, mut recorder)) = self.0.writer().decide(now, of) else { return Ok(false) };
+        draft.on(stream).archive(archived, RECORD_BYTES, &mut recorder)?;
+        self.0.log.expect_growth(RECORD_BYTES);
+        self.0.writer().decided(of, &[]);
         Ok(true)
+    }
+
+    /// Records the last object again in a later commit. Until a checkpoint has it, one damaged byte would otherwise cost all its
+    /// messages. While that is pending, ask again after the next turn.
+    pub(crate) fn repeat(&mut self, now: &Clock, of: StreamId) -> Poll<()> {
+        let known = self.slot(of).map(|slot| (slot.term(), slot.stream.tier().map_or(0, |tier| tier.revision)));
+        let Some(((term, revision), upload)) = known.zip(self.0.streams.uploads.get_mut(&of)) else {
+            return Poll::Ready(());
+        };
+        upload.decided.take_if(|_| upload.term != term);
+        if let Some(archived) = upload.decided.take_if(|archived| archived.object.revision <= revision) {
+            // A full disk does without.
+            let _ = self.record(now, of, archived);
+        } else if upload.decided.is_some() {
+            return Poll::Pending;
+        }
+        Poll::Ready(())
     }
 
     /// What readers want of the archive. Each is answered with [`Reader::archive_read_ended`](super::reads::Reader::archive_read_ended).

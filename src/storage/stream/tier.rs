@@ -311,7 +311,7 @@ impl Stream {
         self.segments_of(seq).chain(self.tier().into_iter().flat_map(move |tier| tier.segments_in(seq..=seq)))
     }
 
-    /// The first numbers between two objects with messages that are needed. Damage has taken the record of their object.
+    /// The first numbers between two objects with messages that are needed. Damage has taken both records of their object.
     pub(crate) fn gap_in_tier(&self) -> Option<RangeInclusive<u64>> {
         let objects = &self.tier()?.objects;
         let starts = [1].into_iter().chain(objects.iter().map(|object| object.last_seq + 1));
@@ -319,7 +319,7 @@ impl Stream {
         gaps.find(|seqs| self.next_needed(*seqs.start()).is_some_and(|seq| seqs.contains(&seq)))
     }
 
-    /// A snapshot may know it already.
+    /// A snapshot may know it already, and it is recorded twice.
     pub(super) fn apply_archived(&mut self, Archived { folder, object }: &Archived, observer: &mut impl Observer) {
         if object.revision <= self.tier().map_or(0, |tier| tier.revision) || object.last_seq > self.last {
             return;
