@@ -6,6 +6,7 @@
 //! store.json                  which store this is, and how many logs it has
 //! store.key                   the encrypted key of an encrypted store
 //! store.import                digests of the other server's files in this directory, if the store was made from them
+//! used-000                    empty: the first log has been written to
 //! log-000/store.json          a copy of store.json
 //! log-000/store.key           likewise
 //! log-000/00000000.segment    a segment of the first log
@@ -45,7 +46,9 @@ pub(crate) const OCSP: &str = "ocsp";
 
 /// Whether a file of this name may be beside the logs.
 pub(crate) fn is_in_store(name: &str) -> bool {
-    [LOCK, LEASE].contains(&name) || [IDENTITY, KEY, IMPORTED].contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
+    [LOCK, LEASE].contains(&name)
+        || [IDENTITY, KEY, IMPORTED].contains(&name.strip_suffix(ON_ITS_WAY).unwrap_or(name))
+        || usage_mark_named(name).is_some()
 }
 
 /// Whether something of this name is no part of a store, and yet no surprise in its directory.
@@ -70,6 +73,17 @@ pub(crate) fn directory_of(log: LogId) -> String {
 pub(crate) fn log_named(name: &str) -> Option<LogId> {
     let log = LogId(name.strip_prefix("log-")?.parse().ok()?);
     (directory_of(log) == name).then_some(log)
+}
+
+/// The name of the file which says that a log has been written to.
+pub(crate) fn usage_mark_of(log: LogId) -> String {
+    format!("used-{:03}", log.0)
+}
+
+/// The log whose mark has that name.
+pub(crate) fn usage_mark_named(name: &str) -> Option<LogId> {
+    let log = LogId(name.strip_prefix("used-")?.parse().ok()?);
+    (usage_mark_of(log) == name).then_some(log)
 }
 
 /// The name of a slot's file.
@@ -119,6 +133,7 @@ mod tests {
             ("store.key", true, true),
             ("store.key.new", true, true),
             ("store.import", true, false),
+            ("used-001", true, false),
             ("newest", false, true),
             ("newest.new", false, true),
             ("00000012.index", false, true),

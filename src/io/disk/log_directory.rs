@@ -16,6 +16,7 @@ use super::in_place::{Overwrites, stay_in_place};
 use super::layout::{NOTE, PROBE, file_of, index_named, index_of, log_named, slot_named};
 use super::regular_file;
 use super::regular_file::{NoFile, flush_directory};
+use super::store_directory::usage;
 use super::zeros::{FILL_BYTES, write_zeros};
 use crate::host::predecessor;
 use crate::storage::log::aligned::AlignedBuf;
@@ -165,7 +166,9 @@ impl LogDirectory {
 
     /// Puts this in the place of the note of the newest segment.
     pub(crate) fn note(&self, content: &[u8]) -> io::Result<()> {
-        regular_file::exchange(&self.path, NOTE, content)
+        regular_file::exchange(&self.path, NOTE, content)?;
+        usage::mark(&self.path);
+        Ok(())
     }
 
     /// Removes a file for good.

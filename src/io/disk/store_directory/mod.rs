@@ -5,12 +5,14 @@
 //! A new store is made in an order that a crash can cut anywhere: directories first, then the copies, then
 //! `store.json`. Afterwards any of the copies is enough to open it; one that is damaged or gone is written anew and
 //! told of. A missing log is no reason to begin an empty one: the store is not opened. `unlocking` finds the key of an
-//! encrypted store, `growth` adds logs, `data_dirs` chooses their disks, and `linked` guards those that lie elsewhere.
+//! encrypted store, `growth` adds logs, `data_dirs` chooses their disks, `linked` guards those that lie elsewhere, and
+//! `usage` remembers which have been written to.
 
 mod data_dirs;
 mod growth;
 pub(crate) mod linked;
 mod unlocking;
+pub(super) mod usage;
 
 use std::fmt;
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -55,7 +57,7 @@ pub enum Oddity {
     Foreign(PathBuf),
     /// This copy of the store's identity was damaged or gone; it has been written anew from another one.
     Rewritten(PathBuf),
-    /// The directory of this log had nothing of one, so nothing tells whether it was ever written. It begins anew.
+    /// The directory of this log has no segment, although it has or may have been written to. It begins anew.
     Emptied(PathBuf),
     /// The store goes on with so many logs, which are fewer than it should have, for this reason.
     TooFewLogs(u16, String),
@@ -256,21 +258,19 @@ impl StoreDirectory {
         let unlocked = unlocking::unlock(path, named, &copies, keys)?;
         let named = Named { is_encrypted: unlocked.is_some(), ..named };
         for (directory, told) in &copies {
-            if matches!(told, IdentityFile::Damaged | IdentityFile::Missing) {
-                let is_emptied = *told == IdentityFile::Missing && !was_used(directory)?;
-                if is_emptied {
-                    // It comes first: with its identity, the log looks like one that has never been written.
-                    regular_file::replace(directory, LOSSES, b"")
-                        .map_err(|error| Unusable::Io(directory.clone(), error))?;
-                }
+            let is_emptied = (*told == IdentityFile::Missing || usage::is_marked(directory)) && !was_used(directory)?;
+            if is_emptied {
+                // It comes first: with its identity and without its mark, the log looks like one that has never been written.
+                regular_file::replace(directory, LOSSES, b"")
+                    .map_err(|error| Unusable::Io(directory.clone(), error))?;
+                oddities.push(Oddity::Emptied(directory.clone()));
+            }
+            if told.sound().is_none() {
                 Identity::new(named).write(directory)?;
-                oddities.push(if is_emptied {
-                    Oddity::Emptied(directory.clone())
-                } else {
-                    Oddity::Rewritten(directory.join(IDENTITY))
-                });
+                oddities.extend((!is_emptied).then(|| Oddity::Rewritten(directory.join(IDENTITY))));
             }
         }
+        usage::review(path, named.logs)?;
         let mut store = Self { path: path.to_owned(), named, unlocked, data_dirs, logs: Vec::new(), oddities, locks };
         store.logs = (0..named.logs).map(|log| store.open_log(log)).collect::<Result<_, _>>()?;
         if let Some(unlocked) = store.unlocked.as_mut().filter(|unlocked| unlocked.file.has_plain) {
@@ -367,6 +367,7 @@ pub(crate) fn create_directory(path: &Path) -> Result<(), Unusable> {
 
 /// Makes a new store. Until the last step there is none.
 fn create(path: &Path, logs: u16, data_dirs: &DataDirs) -> Result<Named, Unusable> {
+    usage::review(path, 0)?;
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Unusable::Io(path.to_owned(), io::Error::other(error)))?;
     let (dealt, _) = data_dirs.deal(0, logs, |_| u64::MAX);

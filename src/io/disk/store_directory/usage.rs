@@ -1,0 +1,37 @@
+//! Tells a log that has lost all its segments from one that has never had any, by an empty file beside its directory.
+
+use std::fs::{self, OpenOptions};
+use std::path::{Path, PathBuf};
+
+use super::{Unusable, entries, log_path, number_of};
+use crate::io::disk::layout::{NOTE, usage_mark_named, usage_mark_of};
+use crate::io::disk::regular_file;
+use crate::storage::log::LogId;
+
+fn mark_of(directory: &Path) -> Option<PathBuf> {
+    Some(directory.with_file_name(usage_mark_of(LogId(number_of(directory)?))))
+}
+
+pub(super) fn is_marked(directory: &Path) -> bool {
+    mark_of(directory).is_some_and(|mark| mark.exists())
+}
+
+/// For the directory of a log whose note is on disk. The log works without the mark, and the next start tries again.
+pub(in crate::io::disk) fn mark(directory: &Path) {
+    if let Some(mark) = mark_of(directory).filter(|mark| !mark.exists()) {
+        let _ = regular_file::open(OpenOptions::new().write(true).create(true).truncate(false), 0, &mark);
+    }
+}
+
+/// Marks those of so many logs of a store that have a note, which stays for good, and no others.
+pub(super) fn review(path: &Path, logs: u16) -> Result<(), Unusable> {
+    let used = Vec::from_iter((0..logs).filter(|log| log_path(path, *log).join(NOTE).exists()));
+    used.iter().for_each(|log| mark(&log_path(path, *log)));
+    for entry in entries(path)? {
+        let log = entry.file_name().and_then(|name| usage_mark_named(name.to_str()?));
+        if log.is_some_and(|LogId(log)| !used.contains(&log)) {
+            fs::remove_file(&entry).map_err(|error| Unusable::Io(entry, error))?;
+        }
+    }
+    Ok(())
+}
