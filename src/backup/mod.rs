@@ -51,7 +51,7 @@ mod writer;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) use self::thread::{Archivers, Duty, Report, Settings};
+pub(crate) use self::thread::{Archivers, Duty, Report, Settings, Status};
 use crate::base::clock::Time;
 
 type Result<T, E = Error> = std::result::Result<T, E>;

@@ -79,6 +79,17 @@ pub(crate) struct Report {
     pub(crate) leader_losses: u64,
 }
 
+/// What a server answers to `leat backup now`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Status {
+    /// A standby has none.
+    #[serde(flatten)]
+    pub(crate) report: Option<Report>,
+    /// Its fault-tolerance group, with the cluster id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ft_group: Option<String>,
+}
+
 /// What the thread shares with the handle.
 pub(super) struct Shared {
     pub(super) duty: Duty,

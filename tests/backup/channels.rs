@@ -2,7 +2,8 @@
 
 use serde_json::json;
 
-use super::{Archive, Origin, SYSTEM, back_up};
+use super::{Archive, Origin, SYSTEM, back_up, try_back_up};
+use crate::cluster::nodes::{Kind, Node, await_mesh};
 use crate::streaming::stan::{Stan, await_pending, sequences, streaming, streaming_on_files, texts};
 use crate::streaming::wire::Start;
 use crate::support::cluster::Snapshot;
@@ -77,4 +78,21 @@ fn a_restore_names_the_changes_that_a_channel_has_lost() {
     back_up(&origin);
     let said = archive.run(&format!("restore --store_dir {}/new", config.dir.path().display()), 0);
     assert!(said.contains("restored: 1 message") && said.contains("it has lost changes, which --at"), "{said}");
+}
+
+#[test]
+fn a_backup_misses_the_active_member_of_a_group_whose_standby_answers() {
+    let archive = Archive::directory();
+    let config = Config::new(&format!("{SYSTEM}{}", archive.block("")));
+    let store = config.dir.path().join("store").display().to_string();
+    let member = || Node::builder(Kind::Leat(1)).args(&["-c", config.path(), "--ft_group", "g", "-dir", &store]);
+    let active = Node::start_with(member(), "", None);
+    let standby = Node::start_with(member(), "", Some(&active));
+    let group = [active, standby];
+    await_mesh(&group);
+    back_up(&group[0].server);
+    group[0].server.signal(libc::SIGSTOP);
+    let said = try_back_up(&group[1].server, &[]);
+    group[0].server.signal(libc::SIGCONT);
+    assert!(said.code == Some(1) && said.stderr.contains("no active member of the group g of"), "{}", said.stderr);
 }

@@ -1,6 +1,6 @@
 //! `leat backup now`: asks all servers, in the system account, and follows each until it has written what it had.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::arguments::BACKUP;
-use crate::backup::Report;
+use crate::backup::{Report, Status};
 use crate::cli::remote::client::Client;
 use crate::cli::remote::error::{Error, Result, retry};
 use crate::cli::remote::login::Login;
@@ -31,7 +31,7 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Deserialize)]
 struct Answer {
     server: Server,
-    data: Option<Report>,
+    data: Option<Status>,
     error: Option<Refusal>,
 }
 
@@ -59,7 +59,7 @@ struct Backup {
 
 pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
     let client = Client::connect(login.endpoint(BACKUP)?, &login.inbox_prefix).await?;
-    let mut all = ask_all(&client, is_full).await?;
+    let (mut all, inactive) = ask_all(&client, is_full).await?;
     let mut failures = Vec::new();
     for round in 1..=ROUNDS_MAX {
         let obstacle = end_round(&client, &mut all, is_full && round == 1).await;
@@ -78,6 +78,8 @@ pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
         }
     }
     failures.extend(silent(&all).into_iter().map(|name| format!("{}: it has not answered", printable(name))));
+    let no_active = |group: &String| format!("no active member of the group {} has answered", printable(group));
+    failures.extend(inactive.iter().map(no_active));
     for Backup { server, asked, uploaded_bytes, ended } in all {
         let name = printable(&server.name);
         let but = match ended.map_or(0, |report| report.left_out_streams) {
@@ -135,24 +137,35 @@ async fn ask(client: &Client, server: &Server, body: &[u8]) -> Result<Answer> {
     serde_json::from_slice(&answer.payload).map_err(|error| error.to_string().into())
 }
 
-async fn ask_all(client: &Client, is_full: bool) -> Result<Vec<Backup>> {
+/// Also returns the fault-tolerance groups of which only standbys have answered.
+async fn ask_all(client: &Client, is_full: bool) -> Result<(Vec<Backup>, Vec<String>)> {
     let (inbox, mut all) = (client.new_inbox(), Vec::new());
     let mut answers = client.subscribe(std::slice::from_ref(&inbox)).await;
     let (subject, payload) =
         ("$SYS.REQ.SERVER.PING.BACKUP".into(), json!({"now": true, "full": is_full}).to_string().into());
     client.publish(&OwnedMessage { subject, reply: inbox.into(), headers: Vec::new(), payload }).await;
     client.flush().await?;
-    let limit = |all: &[Backup]| if all.is_empty() || !silent(all).is_empty() { FIRST_TIMEOUT } else { NEXT_TIMEOUT };
-    // An empty answer says that nobody listens.
-    while let Ok(Some(answer)) = timeout(limit(&all), answers.next()).await
-        && !answer.payload.is_empty()
-    {
-        all.push(Backup::new(
-            serde_json::from_slice(&answer.payload).map_err(|error| format!("an answer makes no sense: {error}"))?,
-        ));
+    // Whether each has an active member.
+    let mut groups = BTreeMap::<String, bool>::new();
+    loop {
+        let misses_one = all.is_empty() || !silent(&all).is_empty() || groups.values().any(|is_active| !is_active);
+        let next = timeout(if misses_one { FIRST_TIMEOUT } else { NEXT_TIMEOUT }, answers.next()).await;
+        // An empty answer says that nobody listens.
+        let Some(answer) = next.ok().flatten().filter(|answer| !answer.payload.is_empty()) else { break };
+        let answer: Answer =
+            serde_json::from_slice(&answer.payload).map_err(|error| format!("an answer makes no sense: {error}"))?;
+        if let Some(Status { report, ft_group: Some(group) }) = &answer.data {
+            *groups.entry(group.clone()).or_default() |= report.is_some();
+            if report.is_none() {
+                continue;
+            }
+        }
+        all.push(Backup::new(answer));
     }
-    let nobody = || "no server with a store answers; the login has to be of the system account".into();
-    Some(all).filter(|all| !all.is_empty()).ok_or_else(nobody)
+    if all.is_empty() && groups.is_empty() {
+        return Err("no server with a store answers; the login has to be of the system account".into());
+    }
+    Ok((all, groups.into_iter().filter(|(_, is_active)| !is_active).map(|(group, _)| group).collect()))
 }
 
 async fn follow(client: &Client, server: &Server, asked: &Report, is_full: bool) -> Result<()> {
@@ -186,6 +199,8 @@ impl Backup {
 
 impl Answer {
     fn report(self) -> Result<Report> {
-        self.data.ok_or_else(|| Error::from(self.error.map(|error| error.description).unwrap_or_default()))
+        self.data
+            .and_then(|status| status.report)
+            .ok_or_else(|| Error::from(self.error.map(|error| error.description).unwrap_or_default()))
     }
 }

@@ -11,6 +11,7 @@ use super::System;
 use super::documents::{Origin, UserDocument, text};
 use super::options::{Body, HEALTHZ, PageOptions};
 use super::subjects::{Service, Topic, token};
+use crate::backup::Status;
 use crate::monitor::go_json::Layout;
 use crate::monitor::live::peer_lists;
 use crate::monitor::pages::accstatz::{self, accstatz};
@@ -165,16 +166,25 @@ impl System {
         }
     }
 
-    /// Has changes written `now`, or in `full`, or only reports. A server without stores has nothing to say, nor has a standby.
+    /// Has changes written `now`, or in `full`, or only reports. A server without stores has nothing to say. A standby only names its
+    /// group, so that an active member is missed.
     fn backup(&self, body: &Body) -> Result<Outcome, Failure> {
         let facts = self.reporter.source.facts();
-        let Some(backup) = facts.archivers.as_ref().map(|it| &it.backup).filter(|_| facts.stores && !facts.is_standby)
-        else {
+        let ft_group = facts
+            .options
+            .streaming
+            .as_ref()
+            .and_then(|service| Some(format!("{} of {}", service.ft_group.as_ref()?, service.cluster_id)));
+        if facts.is_standby {
+            return Ok(data(&Status { report: None, ft_group }));
+        }
+        let Some(backup) = facts.archivers.as_ref().map(|it| &it.backup).filter(|_| facts.stores) else {
             return Ok(Outcome::Silence);
         };
         let is_set = |name| body.get::<bool>(name).map_err(Failure::unreadable);
         let report = if is_set("now")? { backup.request(is_set("full")?) } else { backup.report() };
-        report.map(|report| data(&report)).ok_or_else(|| Failure::undone("it has no backup in its configuration"))
+        let report = report.ok_or_else(|| Failure::undone("it has no backup in its configuration"))?;
+        Ok(data(&Status { report: Some(report), ft_group }))
     }
 
     fn account_statistics(&self, body: &Body, account: String) -> Result<Outcome, Failure> {
