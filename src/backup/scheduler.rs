@@ -52,6 +52,8 @@ pub(super) struct Scheduler<'a> {
     /// A shard tells that a replica has lost its leader, who may have left its point unfinished.
     leader_lost: Arc<Notify>,
     unserved: Unserved,
+    /// The streams that have been unserved since a full backup was asked for.
+    owed_full: HashSet<Folder>,
     listing_failure: Option<String>,
     reported_at: Instant,
     next_audit: Instant,
@@ -134,6 +136,7 @@ impl<'a> Scheduler<'a> {
             listed_before: listed_at,
             leader_lost: Arc::default(),
             unserved: Unserved::default(),
+            owed_full: HashSet::new(),
             listing_failure: None,
             reported_at,
             next_audit: reported_at + AUDIT_INTERVAL,
@@ -265,8 +268,13 @@ impl<'a> Scheduler<'a> {
 
     fn take_streams(&mut self, all: Vec<(Stream, Listed)>, wants_full: bool) {
         let (mut former, listed_at) = (std::mem::take(&mut self.streams), self.listed_at);
-        for (stream, Listed { fingerprint, .. }) in all {
-            let (Some(fingerprint), folder) = (fingerprint, stream.folder.clone()) else { continue };
+        let owed_full = std::mem::take(&mut self.owed_full);
+        for (stream, Listed { fingerprint, is_unserved, .. }) in all {
+            let (wants_full, folder) = (wants_full || owed_full.contains(&stream.folder), stream.folder.clone());
+            let Some(fingerprint) = fingerprint else {
+                self.owed_full.extend((wants_full && is_unserved).then_some(folder));
+                continue;
+            };
             let mut tracked = match former.remove(&folder) {
                 Some(known) => {
                     let known = Tracked { fingerprint, wants_full: wants_full || known.wants_full, ..known };
