@@ -48,6 +48,8 @@ pub(crate) struct Found {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
     Present,
+    /// Its source lacks it, as after damage or with a restored volume, and has not deleted it.
+    Lost,
     Deleted,
     /// It was there, and has no complete point that early. The point that was found only tells which stream it is.
     Uncovered,
@@ -96,14 +98,15 @@ impl Found {
         if names.is_empty() && !archive.data_names(folder).await?.is_empty() {
             return Err(Error::Missing(format!("{folder}/{POINTS}")));
         }
-        let is_deleted = names.iter().rfind(|name| name.time <= at).is_some_and(|name| name.kind == PointKind::Deleted);
-        names.retain(|name| name.kind != PointKind::Deleted);
+        let last_kind = names.iter().rfind(|name| name.time <= at).map(|name| name.kind);
+        names.retain(|name| !name.kind.is_mark());
         let (earlier, later) = names.split_at(names.partition_point(|name| name.time <= at));
         let is_complete = |name: &&PointName| name.kind == PointKind::Complete;
-        let (standing, name) = match (earlier.iter().rfind(is_complete), is_deleted) {
-            (name, true) => (Standing::Deleted, name),
-            (name @ Some(_), false) => (Standing::Present, name),
-            (None, false) => (Standing::Uncovered, earlier.last().or(later.first())),
+        let (standing, name) = match (earlier.iter().rfind(is_complete), last_kind) {
+            (name, Some(PointKind::Deleted)) => (Standing::Deleted, name),
+            (name, Some(PointKind::Lost)) => (Standing::Lost, name),
+            (name @ Some(_), _) => (Standing::Present, name),
+            (None, _) => (Standing::Uncovered, earlier.last().or(later.first())),
         };
         let Some(&name) = name else { return Ok(None) };
         let (point, live) = read_point(archive, folder, name).await?;
@@ -143,7 +146,7 @@ impl Catalog {
                 Err(error) => all.unreadable.push((folder, error)),
             }
         }
-        let claim = |found: &Found| (found.standing != Standing::Deleted, found.seen_at);
+        let claim = |found: &Found| (matches!(found.standing, Standing::Present | Standing::Uncovered), found.seen_at);
         all.found.sort_unstable_by(|one, other| (one.full_name(), claim(one)).cmp(&(other.full_name(), claim(other))));
         Ok(all)
     }

@@ -50,7 +50,7 @@ async fn objects_of_roots(
     folder: &Folder,
     kept: &[PointName],
 ) -> Result<Option<HashSet<(Time, u64)>>> {
-    let points = || kept.iter().filter(|name| name.kind != PointKind::Deleted);
+    let points = || kept.iter().filter(|name| !name.kind.is_mark());
     let (times, mut needed) = (HashSet::<Time>::from_iter(points().map(|name| name.time)), HashSet::new());
     for root in points().filter(|name| !times.contains(&name.parent)) {
         match archive.point(folder, *root).await {

@@ -5,6 +5,7 @@
 //! A message is its number and its time (zigzag) as varints, then subject, reply, headers and payload, each behind its length. An item
 //! is its name, its key and its value, likewise.
 
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use crate::storage::log::{Message, StreamId};
-use crate::storage::shared::{AssignmentVerdict, ClusterView, Description, Gaps, Identity, Item, Tie};
+use crate::storage::shared::{AssignmentVerdict, ClusterView, Deletion, Description, Gaps, Identity, Item, Tie};
 use crate::storage::store::Hold;
 use crate::storage::stream::{Live, Stamp, State};
 
@@ -39,8 +40,8 @@ pub(crate) type Answer<T> = oneshot::Sender<Result<T>>;
 pub(crate) enum Task {
     /// For the first shard, with the version of [`Existing::Listed`] that is known.
     Sources(Option<Version>, Answer<Vec<SourceState>>),
-    /// Whether the stores of the shard may have lost streams, or what tells their names.
-    MayLackStreams(oneshot::Sender<bool>),
+    /// Those that the stores of the shard have recorded. `None` if the operator has accepted all that they have lost.
+    Deletions(oneshot::Sender<Option<Vec<Deletion>>>),
     /// Has it notified once, when a replica of the shard loses its leader. Its stream may be served here next.
     Watch(Arc<Notify>),
     /// The next page of a shard's streams, behind that place.
@@ -107,8 +108,6 @@ pub(crate) enum Existing {
     Unknown,
     /// Those that its shards list.
     Here,
-    /// At least those. Damage or a missing disk may have taken others.
-    Partly,
     Listed {
         version: Version,
         streams: Vec<Identity>,
@@ -141,6 +140,7 @@ pub(crate) struct Capture {
     pub(crate) fingerprint: u64,
     /// Stands for the servers that vote in a stream of a cluster of JetStream. It is part of the fingerprint.
     pub(crate) holder: Option<u64>,
+    pub(crate) is_memory: bool,
     pub(crate) state: State,
     pub(crate) live: Live,
     /// The numbers that have left it because their messages were damaged.
@@ -180,17 +180,14 @@ pub(crate) enum Rest {
     },
 }
 
-/// See [`Task::Sources`].
-pub(super) async fn sources(shards: &dyn Shards, known: Option<Version>) -> Result<Vec<SourceState>> {
-    let mut all = ask(shards, 0, |answer| Task::Sources(known, answer)).await?;
-    for state in all.iter_mut().filter(|state| matches!(state.existing, Existing::Here)) {
-        for shard in 0..shards.count() {
-            if send(shards, shard, Task::MayLackStreams).await? {
-                state.existing = Existing::Partly;
-            }
-        }
+/// [`Task::Deletions`] of all shards.
+pub(super) async fn deletions(shards: &dyn Shards) -> Result<Option<HashSet<Deletion>>> {
+    let mut all = HashSet::new();
+    for shard in 0..shards.count() {
+        let Some(recorded) = send(shards, shard, Task::Deletions).await? else { return Ok(None) };
+        all.extend(recorded);
     }
-    Ok(all)
+    Ok(Some(all))
 }
 
 pub(super) async fn ask<T>(shards: &dyn Shards, shard: usize, task: impl FnOnce(Answer<T>) -> Task) -> Result<T> {

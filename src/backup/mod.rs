@@ -19,6 +19,7 @@
 //!     points/TIME-PARENT-RANK          the stream at that time: see `point`. PARENT is the time of the point that it builds on
 //!     points/TIME-PARENT-RANK.partial  the same while messages are still missing. The next point goes on from there
 //!     points/TIME-0-RANK.deleted       empty: the stream was gone at that time
+//!     points/TIME-0-RANK.lost          the same without a deletion: see `sweeper`
 //!     data/TIME-RANDOM                 messages, or consumers and sessions; uploaded for the point of that time
 //! ```
 //!
@@ -71,6 +72,16 @@ pub(crate) enum Error {
     /// It may succeed later.
     #[error("{0}")]
     Failed(String),
+}
+
+/// For a warning about any number of things.
+fn first_and_more(all: impl IntoIterator<Item: std::fmt::Display>) -> Option<String> {
+    let mut all = all.into_iter();
+    let first = all.next()?;
+    Some(match all.count() {
+        0 => first.to_string(),
+        more => format!("{first} and {more} more"),
+    })
 }
 
 fn now() -> Time {

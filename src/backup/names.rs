@@ -3,9 +3,9 @@
 use std::fmt;
 
 use data_encoding::HEXLOWER;
-use sha2::{Digest, Sha256};
 
 use crate::base::clock::Time;
+use crate::storage::shared::{Deletion, label, name_hash};
 
 pub(super) const POINTS: &str = "points";
 pub(super) const DATA: &str = "data";
@@ -48,6 +48,8 @@ pub(super) enum PointKind {
     Complete,
     Partial,
     Deleted,
+    /// The stream is gone, and nothing says that it was deleted.
+    Lost,
 }
 
 impl Protocol {
@@ -79,15 +81,9 @@ impl fmt::Display for Source {
     }
 }
 
-/// What the folders of all streams with this name begin with.
-fn name_hash(account: &str, stream: &str) -> String {
-    // The name of a stream has no blank.
-    HEXLOWER.encode(&Sha256::digest(format!("{stream} {account}"))[..16])
-}
-
 impl Folder {
     pub(super) fn new(source: &Source, account: &str, stream: &str, id: u64) -> Self {
-        Self { source: source.clone(), name: format!("{}-{id:x}", name_hash(account, stream)) }
+        Self { source: source.clone(), name: label(account, stream, id) }
     }
 
     pub(super) fn parse(source: &Source, name: &str) -> Option<Self> {
@@ -105,6 +101,11 @@ impl Folder {
 
     pub(super) fn is_of(&self, account: &str, stream: &str) -> bool {
         self.name.starts_with(&name_hash(account, stream))
+    }
+
+    /// What a store records when it deletes its stream.
+    pub(super) fn deletion(&self) -> Deletion {
+        Deletion::of(&self.name)
     }
 
     /// Only one of tiering has that.
@@ -135,11 +136,17 @@ pub(super) fn parse_data(name: &str) -> Option<(Time, u64)> {
 }
 
 impl PointKind {
+    /// Whether it says that the stream is gone, and has no content.
+    pub(super) fn is_mark(self) -> bool {
+        matches!(self, Self::Deleted | Self::Lost)
+    }
+
     fn suffix(self) -> &'static str {
         match self {
             Self::Complete => "",
             Self::Partial => ".partial",
             Self::Deleted => ".deleted",
+            Self::Lost => ".lost",
         }
     }
 }
@@ -153,7 +160,7 @@ impl PointName {
 
     /// The reverse of [`Folder::point`], for the last part of a path.
     pub(super) fn parse(name: &str) -> Option<Self> {
-        let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Complete];
+        let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Complete];
         let (numbers, kind) = kinds.into_iter().find_map(|kind| Some((name.strip_suffix(kind.suffix())?, kind)))?;
         let number = |text: &str| text.parse().ok().filter(|time| *time < Time::MAX / 2);
         match numbers.split('-').map(number).collect::<Option<Vec<Time>>>()?[..] {
@@ -176,7 +183,7 @@ pub(super) fn prevailing(all: &[PointName]) -> Vec<PointName> {
 
 #[cfg(test)]
 mod tests {
-    use super::PointKind::{Complete, Deleted, Partial};
+    use super::PointKind::{Complete, Deleted, Lost, Partial};
     use super::*;
 
     #[test]
@@ -187,6 +194,7 @@ mod tests {
             ("0000000000000000020-10-15", 15, Complete),
             ("0000000000000000020-10-25.partial", 25, Partial),
             ("0000000000000000020-10.deleted", 20, Deleted),
+            ("0000000000000000020-10.lost", 20, Lost),
         ] {
             let name = PointName { time: 20, rank, parent: 10, kind };
             assert_eq!(PointName::parse(text), Some(name));

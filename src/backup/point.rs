@@ -72,6 +72,9 @@ pub(crate) struct Point {
     /// See [`super::confirmation`].
     #[prost(bool, tag = 18)]
     pub(super) is_unconfirmed: bool,
+    /// Without a cluster, such a stream ends with its server's process.
+    #[prost(bool, tag = 19)]
+    pub(super) is_memory: bool,
 }
 
 /// One in the folder `data`.

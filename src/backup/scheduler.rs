@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::export::{self, Listed, SourceState, Task, ask};
+use super::export::{Listed, SourceState, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
@@ -190,33 +190,9 @@ impl<'a> Scheduler<'a> {
         if self.context.is_doubted.get() || self.next_audit <= begun {
             self.audit().await?;
         }
-        let shards = &*self.context.shards;
         let full_requests = self.shared.full_requests();
-        let sources = export::sources(shards, self.sweeps.version()).await?;
-        let mut all = Vec::new();
-        let mut awaits_source = false;
-        for shard in 0..shards.count() {
-            shards.give(shard, Task::Watch(self.leader_lost.clone()));
-            let mut next = Some(None);
-            while let Some(after) = next {
-                let (page, more) = ask(shards, shard, |answer| Task::List(after, answer)).await?;
-                for listed in page {
-                    let state = sources.iter().find(|state| state.source.protocol == listed.protocol);
-                    awaits_source |= state.is_none();
-                    let Some(SourceState { source, .. }) = state else { continue };
-                    let Listed { identity, place, term, .. } = &listed;
-                    let stream = Stream {
-                        folder: Folder::new(source, &identity.account, &identity.name, identity.id),
-                        identity: identity.clone(),
-                        shard,
-                        place: *place,
-                        term: *term,
-                    };
-                    all.push((stream, listed));
-                }
-                next = more.map(Some);
-            }
-        }
+        let sources = ask(&*self.context.shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
+        let (mut all, awaits_source) = self.list_streams(&sources).await?;
         if is_round {
             (self.listed_before, self.listed_at, self.listed_time) = (self.listed_at, begun, begun_time);
         }
@@ -237,6 +213,28 @@ impl<'a> Scheduler<'a> {
         self.shared.take_full_requests(full_requests);
         let must_retry = awaits_source || lacks_meta_leader || self.unserved.failure.is_some();
         Ok(self.unserved.covered().map(|_| POLL_INTERVAL).or(must_retry.then_some(RETRY_INTERVAL)))
+    }
+
+    /// Those of all shards, and whether one was left out since its source is not known yet.
+    async fn list_streams(&self, sources: &[SourceState]) -> Result<(Vec<(Stream, Listed)>, bool)> {
+        let (shards, mut all, mut awaits_source) = (&*self.context.shards, Vec::new(), false);
+        for shard in 0..shards.count() {
+            shards.give(shard, Task::Watch(self.leader_lost.clone()));
+            let mut next = Some(None);
+            while let Some(after) = next {
+                let (page, more) = ask(shards, shard, |answer| Task::List(after, answer)).await?;
+                for listed @ Listed { place, term, protocol, .. } in page {
+                    let state = sources.iter().find(|state| state.source.protocol == protocol);
+                    awaits_source |= state.is_none();
+                    let Some(SourceState { source, .. }) = state else { continue };
+                    let identity = listed.identity.clone();
+                    let folder = Folder::new(source, &identity.account, &identity.name, identity.id);
+                    all.push((Stream { folder, identity, shard, place, term }, listed));
+                }
+                next = more.map(Some);
+            }
+        }
+        Ok((all, awaits_source))
     }
 
     /// Has all streams compared with the archive again if that was emptied, set back or exchanged.
@@ -367,7 +365,7 @@ impl<'a> Scheduler<'a> {
             .chain(self.sweeps.failures())
             .next();
         let (pending_streams, left_out_streams) =
-            (behind().count(), self.unserved.count_left_out() + self.sweeps.count_spared());
+            (behind().count(), self.unserved.count_left_out() + self.sweeps.count_lost());
         self.shared
             .report(Progress { covered, pending_streams, left_out_streams, archived_bytes: 0 }, failure.cloned());
         self.reported_at = Instant::now();

@@ -1,5 +1,9 @@
 //! Marks the folders of streams that are gone, and deletes them after the retention. The server that knows all streams of a source does
 //! that.
+//!
+//! A stream is *deleted* if a cluster no longer lists it, which is a decision of its majority; if it has gone between two listings; if
+//! the store has [recorded](crate::storage::shared::Deletion) that; or if it was in memory. Any other is *lost*: its folder stays until it
+//! is back, or the operator accepts the loss.
 
 use std::collections::{BTreeMap, HashSet};
 use std::iter::repeat;
@@ -11,10 +15,10 @@ use futures_util::{StreamExt as _, stream};
 use super::archive::Archive;
 use super::catalog::REQUESTS_MAX;
 use super::confirmation::SKEW_NS;
-use super::export::{Place, Task, ask};
+use super::export::{self, Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::writer::Context;
-use super::{Result, now};
+use super::{Error, Result, now};
 use crate::base::clock::Time;
 
 /// After a change. The second finds a stream that no round has seen, and whose first point was under way when it was deleted.
@@ -26,8 +30,8 @@ const DELETIONS_MAX: usize = 256;
 #[derive(Clone)]
 pub(super) struct Inventory {
     pub(super) existing: Rc<HashSet<Folder>>,
-    /// Otherwise a stream counts as deleted only if an earlier listing has had it.
-    pub(super) is_complete: bool,
+    /// The folders are to be listed, although the streams may be the same.
+    pub(super) is_audit: bool,
     /// When that listing began, and when the last round did.
     pub(super) listed_at: Instant,
     pub(super) round_at: Instant,
@@ -45,8 +49,6 @@ pub(super) struct Sweeper {
     suspects: BTreeMap<Folder, Suspect>,
     /// With their marks.
     gone: BTreeMap<Folder, PointName>,
-    /// Folders without a mark whose streams may be lost, and not deleted.
-    spared: HashSet<Folder>,
 }
 
 /// A folder without a stream.
@@ -66,9 +68,9 @@ impl Sweeper {
         self.suspects.values().map(|suspect| suspect.covered).min().unwrap_or(self.round_at)
     }
 
-    /// The folders that stay because the store may have lost their streams.
-    pub(super) fn count_spared(&self) -> usize {
-        self.spared.len()
+    /// The folders of lost streams.
+    pub(super) fn lost(&self) -> impl Iterator<Item = &Folder> {
+        self.gone.iter().filter(|(_, mark)| mark.kind == PointKind::Lost).map(|(folder, _)| folder)
     }
 
     /// Whether a folder is to be deleted.
@@ -77,36 +79,45 @@ impl Sweeper {
     }
 
     fn expired(&self, cutoff: Time) -> impl Iterator<Item = &Folder> {
-        self.gone.iter().filter(move |(_, mark)| mark.time <= cutoff).map(|(folder, _)| folder)
+        let deleted = self.gone.iter().filter(|(_, mark)| mark.kind == PointKind::Deleted);
+        deleted.filter(move |(_, mark)| mark.time <= cutoff).map(|(folder, _)| folder)
     }
 
     /// Makes no request unless the existing streams have lately been replaced, or a folder expires.
     pub(super) async fn run(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
-        let (archive, &Inventory { ref existing, is_complete, listed_at, meta_lead, .. }) =
-            (&context.archive, inventory);
+        let (archive, &Inventory { ref existing, listed_at, meta_lead, .. }) = (&context.archive, inventory);
+        if inventory.is_audit {
+            self.listings_due = LISTINGS;
+        }
         if self.round_at < Some(inventory.round_at) {
             self.find_suspects(context, source, inventory).await?;
         }
         self.suspects.retain(|folder, _| !existing.contains(folder));
-        self.spared.retain(|folder| !existing.contains(folder));
         let due = self.suspects.iter().filter(|(_, suspect)| suspect.due <= listed_at);
         let due = Vec::from_iter(due.map(|(folder, suspect)| (folder.clone(), suspect.was_seen)));
+        let needs_records = meta_lead.is_none() && due.iter().any(|(_, was_seen)| !was_seen);
+        let recorded = if needs_records { export::deletions(&*context.shards).await? } else { None };
         let each = async |(folder, was_seen): (Folder, bool)| -> Result<_> {
-            if !was_seen {
-                let mark = last_name(archive, &folder).await?.filter(|name| name.kind == PointKind::Deleted);
-                if mark.is_some() || !is_complete {
-                    return Ok((folder, mark));
-                }
+            let last = last_name(archive, &folder).await?;
+            let is_deleted = was_seen
+                || last.is_some_and(|name| name.kind == PointKind::Deleted)
+                || recorded.as_ref().is_none_or(|all| all.contains(&folder.deletion()))
+                || has_nothing_to_keep(archive, &folder, last).await?;
+            let kind = if is_deleted { PointKind::Deleted } else { PointKind::Lost };
+            let mark = mark(context, &folder, last, kind, meta_lead).await?;
+            if is_deleted && !was_seen && Some(mark) != last {
                 tracing::info!("The stream of {folder} is gone; it counts as deleted, and expires after the retention");
             }
-            mark(context, &folder, meta_lead).await.map(|mark| (folder, Some(mark)))
+            Ok((folder, mark))
         };
-        let mut marks = stream::iter(due).map(each).buffer_unordered(REQUESTS_MAX);
-        while let Some((folder, mark)) = marks.next().await.transpose()? {
-            self.suspects.remove(&folder);
-            match mark {
-                Some(mark) => _ = self.gone.insert(folder, mark),
-                None => _ = self.spared.insert(folder),
+        let (mut marks, mut failure) = (stream::iter(due).map(each).buffer_unordered(REQUESTS_MAX), None);
+        while let Some(outcome) = marks.next().await {
+            match outcome {
+                Ok((folder, mark)) => {
+                    self.suspects.remove(&folder);
+                    self.gone.insert(folder, mark);
+                }
+                Err(error) => failure = Some(error),
             }
         }
         // A volume that was restored brings streams back.
@@ -114,7 +125,7 @@ impl Sweeper {
             archive.delete(&[folder.point(*mark)]).await?;
             self.gone.remove(&folder.clone());
         }
-        self.delete_expired(context, meta_lead).await
+        self.delete_expired(context, meta_lead).await.and(failure.map_or(Ok(()), Err))
     }
 
     async fn delete_expired(&mut self, context: &Context, meta_lead: Option<(Place, u64)>) -> Result<()> {
@@ -122,7 +133,8 @@ impl Sweeper {
         let expired = Vec::from_iter(self.expired(cutoff).take(DELETIONS_MAX).cloned());
         let each = async |folder| -> Result<_> {
             // A restored volume may have brought it back for a while, under another meta leader.
-            let mark = mark(context, &folder, meta_lead).await?;
+            let last = last_name(&context.archive, &folder).await?;
+            let mark = mark(context, &folder, last, PointKind::Deleted, meta_lead).await?;
             if mark.time <= cutoff {
                 delete(&context.archive, &folder, mark).await?;
             }
@@ -153,10 +165,12 @@ impl Sweeper {
                 self.gone.clear();
             }
             let folders = HashSet::<Folder>::from_iter(archive.folders(source).await?);
+            // The operator may have removed one.
+            self.gone.retain(|folder, mark| mark.kind == PointKind::Deleted || folders.contains(folder));
             // The first point of a backup may still be under way. Most streams have no tier.
             let deleted = self.existed.iter().filter(|folder| !source.is_of_tiers || folders.contains(folder));
             let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
-            let is_settled = |it| existing.contains(it) || self.gone.contains_key(it) || self.spared.contains(it);
+            let is_settled = |it| existing.contains(it) || self.gone.contains_key(it);
             for (folder, due) in all.filter(|(folder, _)| !is_settled(*folder)) {
                 let suspect = Suspect { due, covered: self.round_at, was_seen: self.existed.contains(folder) };
                 self.suspects.entry(folder.clone()).or_insert(suspect);
@@ -172,20 +186,39 @@ async fn last_name(archive: &Archive, folder: &Folder) -> Result<Option<PointNam
     Ok(prevailing(&archive.points(folder).await?).pop())
 }
 
-/// Makes sure that the last point of a folder is a mark, and returns that.
-async fn mark(context: &Context, folder: &Folder, meta_lead: Option<(Place, u64)>) -> Result<PointName> {
+/// Whether the backup of a stream ends with no point, or with one of a stream in memory.
+async fn has_nothing_to_keep(archive: &Archive, folder: &Folder, last: Option<PointName>) -> Result<bool> {
+    match last {
+        _ if folder.source.is_of_tiers => Ok(false),
+        None => Ok(true),
+        Some(name) if name.kind.is_mark() => Ok(false),
+        Some(name) => match archive.point(folder, name).await {
+            Ok((point, _)) => Ok(point.is_memory),
+            Err(error @ Error::Failed(_)) => Err(error),
+            Err(_) => Ok(false),
+        },
+    }
+}
+
+/// Makes sure that the `last` name of a folder is a mark of that kind, and returns that.
+async fn mark(
+    context: &Context,
+    folder: &Folder,
+    last: Option<PointName>,
+    kind: PointKind,
+    meta_lead: Option<(Place, u64)>,
+) -> Result<PointName> {
     let archive = &context.archive;
-    let last = last_name(archive, folder).await?;
     let time = now();
     // A meta leader that has been replaced does not know the latest streams.
     let rank = match meta_lead {
         Some((place, term)) => ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await?,
         None => time,
     };
-    if let Some(mark) = last.filter(|name| name.kind == PointKind::Deleted) {
+    if let Some(mark) = last.filter(|name| name.kind == kind) {
         return Ok(mark);
     }
-    let mark = PointName::after(last, time, rank + 2 * SKEW_NS, PointKind::Deleted);
+    let mark = PointName::after(last, time, rank + 2 * SKEW_NS, kind);
     archive.create_folder(folder).await?;
     archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
     Ok(mark)

@@ -11,7 +11,7 @@ use super::names::{Folder, Source};
 use super::sweeper::{Inventory, Sweeper};
 use super::thread::Shared;
 use super::writer::Context;
-use super::{Error, Result};
+use super::{Error, Result, first_and_more};
 
 #[derive(Default)]
 pub(super) struct Sweeps {
@@ -31,7 +31,8 @@ struct Swept {
     /// See [`Sweeper::covered`].
     covered: Option<Instant>,
     has_expired: bool,
-    spared: usize,
+    lost: usize,
+    wants_audit: bool,
     is_busy: bool,
     failure: Option<String>,
 }
@@ -65,11 +66,10 @@ impl Sweeps {
             if swept.meta_lead != meta_lead {
                 swept = Swept { meta_lead, existing: swept.existing, is_busy: swept.is_busy, ..Swept::default() };
             }
-            let is_complete = !matches!(existing, Existing::Partly);
             match existing {
                 Existing::Unknown => swept.existing = None,
                 Existing::Unchanged => self.version = version,
-                Existing::Here | Existing::Partly => {
+                Existing::Here => {
                     let folders = here.iter().filter(|it| it.source == source).map(|it| (*it).clone()).collect();
                     if swept.existing.as_deref() != Some(&folders) {
                         swept.existing = Some(Rc::new(folders));
@@ -83,7 +83,8 @@ impl Sweeps {
             if let Some(existing) = swept.existing.clone()
                 && !std::mem::replace(&mut swept.is_busy, true)
             {
-                let inventory = Inventory { existing, is_complete, listed_at, round_at, meta_lead };
+                let is_audit = std::mem::take(&mut swept.wants_audit);
+                let inventory = Inventory { existing, is_audit, listed_at, round_at, meta_lead };
                 let (context, source) = (context.clone(), source.clone());
                 let mut sweeper = swept.sweeper.take().unwrap_or_default();
                 self.under_way.spawn_local(async move {
@@ -98,8 +99,7 @@ impl Sweeps {
 
     /// Has the folders listed again in the next round, as after a change of the streams.
     pub(super) fn audit(&mut self) {
-        let all = self.sources.values_mut().flat_map(|swept| &mut swept.existing);
-        all.for_each(|existing| *existing = Rc::new(HashSet::clone(existing)));
+        self.sources.values_mut().for_each(|swept| swept.wants_audit = true);
     }
 
     /// Waits until one ends, for ever if none is under way. Returns whether it has failed.
@@ -111,10 +111,12 @@ impl Sweeps {
         if swept.meta_lead != meta_lead {
             return false;
         }
-        let spared = sweeper.count_spared();
-        if std::mem::replace(&mut swept.spared, spared) < spared {
+        let lost = Vec::from_iter(sweeper.lost());
+        if std::mem::replace(&mut swept.lost, lost.len()) < lost.len()
+            && let Some(folders) = first_and_more(lost)
+        {
             tracing::warn!(
-                "{}: the store is damaged, so {spared} of the folders in {source} stay although it lacks their streams; restore those, then start once with --accept_loss",
+                "{}: the store lacks streams that it has not deleted, so the archive keeps {folders}; restore what you need, then start once with --accept_loss",
                 shared.duty.name()
             );
         }
@@ -140,9 +142,9 @@ impl Sweeps {
         known.any(|swept| swept.has_expired || swept.covered < Some(round_at))
     }
 
-    /// See [`Sweeper::count_spared`].
-    pub(super) fn count_spared(&self) -> usize {
-        self.sources.values().map(|swept| swept.spared).sum()
+    /// See [`Sweeper::lost`].
+    pub(super) fn count_lost(&self) -> usize {
+        self.sources.values().map(|swept| swept.lost).sum()
     }
 
     pub(super) fn failures(&self) -> impl Iterator<Item = &String> {

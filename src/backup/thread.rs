@@ -62,7 +62,7 @@ pub(crate) struct Report {
     pub(crate) covered: u64,
     pub(crate) interval: u64,
     pub(crate) pending_streams: usize,
-    /// Those that it keeps and does not serve, or may have lost. They have no part in `covered`.
+    /// Those that it keeps and does not serve, or has lost. They have no part in `covered`.
     pub(crate) left_out_streams: usize,
     /// Of tiering: what those streams have in the archive.
     #[serde(skip)]

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::export::Listed;
+use super::first_and_more;
 use super::names::Folder;
 use super::thread::Shared;
 use super::writer::describe;
@@ -54,12 +55,8 @@ impl Unserved {
             self.streams.insert(folder.clone(), standing);
         }
         self.failure = leaderless.map(|stream| shared.note_failure(format!("{} has no leader", describe(stream))));
-        if let [first, others @ ..] = &left_out[..] {
-            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-            tracing::warn!(
-                "Backup: what is kept here and not served gets no further points: {}{more}",
-                describe(first)
-            );
+        if let Some(streams) = first_and_more(left_out.into_iter().map(describe)) {
+            tracing::warn!("Backup: what is kept here and not served gets no further points: {streams}");
         }
     }
 

@@ -131,7 +131,7 @@ impl Chain {
     pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
         let all = context.archive.points(&stream.folder).await?;
         let names = prevailing(&all);
-        let last = names.iter().copied().rfind(|name| name.kind != PointKind::Deleted);
+        let last = names.iter().copied().rfind(|name| !name.kind.is_mark());
         if let Some(base) = self.base.take_if(|base| Some(base.name) != last) {
             context.is_doubted.set(context.is_doubted.get() || !all.contains(&base.name));
         }
@@ -239,7 +239,7 @@ impl Chain {
         }
         let begun = Instant::now();
         let Draft { capture, time, last_gap, kept, has_lost } = self.draft(context, stream, may_merge).await?;
-        let Capture { description, fingerprint, state, live, hold, holder, .. } = capture;
+        let Capture { description, fingerprint, state, live, hold, holder, is_memory, .. } = capture;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
         let confirmed_at = confirm(context, stream, own.is_some()).await?;
@@ -281,6 +281,7 @@ impl Chain {
             rewrite_from: None,
             holder,
             is_unconfirmed: confirmed_at.is_none(),
+            is_memory,
         };
         // A partial point is replaced by its child.
         let mut partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);

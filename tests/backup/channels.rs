@@ -81,6 +81,23 @@ fn a_restore_names_the_changes_that_a_channel_has_lost() {
 }
 
 #[test]
+fn a_channel_that_is_deleted_while_no_backup_runs_counts_as_deleted() {
+    let archive = Archive::directory();
+    let with_backup = format!("{SYSTEM}{}", archive.block(""));
+    let config = Config::new(&with_backup);
+    let mut origin = streaming_on_files(2).args(&["-c", config.path()]).start();
+    Stan::connect(&origin, "c").publish_numbers("orders", [1]);
+    back_up(&origin);
+    config.rewrite("streaming { store_limits { max_inactivity: 100ms } }");
+    origin.restart_same_port();
+    origin.await_stderr("has been deleted");
+    config.rewrite(&with_backup);
+    origin.restart_same_port();
+    back_up(&origin);
+    assert_eq!(archive.list()[0]["deleted"], true);
+}
+
+#[test]
 fn a_backup_misses_the_active_member_of_a_group_whose_standby_answers() {
     let archive = Archive::directory();
     let config = Config::new(&format!("{SYSTEM}{}", archive.block("")));

@@ -524,47 +524,68 @@ fn a_server_does_not_go_on_without_a_segment_that_another_user_has_restored() {
 }
 
 #[test]
-fn streams_whose_disk_is_missing_or_whose_record_is_damaged_do_not_count_as_deleted() {
+fn streams_that_a_store_has_lost_do_not_count_as_deleted() {
     const NAME: &[u8] = b"to be damaged";
-    let empty_the_logs = |store: &Path| {
+    let empty_the_logs = |store: &Path, _: &Snapshot| {
         for log in ["log-000", "log-001"].map(|name| store.join(name)) {
             fs::remove_dir_all(&log).and_then(|()| fs::create_dir(&log)).unwrap();
         }
     };
-    let damage_the_record = |store: &Path| {
+    let leave_the_identities = |store: &Path, _: &Snapshot| {
+        let in_logs = ["log-000", "log-001"].into_iter().flat_map(|name| files_below(&store.join(name)));
+        in_logs.filter(|path| !path.ends_with("store.json")).for_each(|path| fs::remove_file(path).unwrap());
+    };
+    let restore_the_volume = |store: &Path, snapshot: &Snapshot| snapshot.restore(store);
+    let damage_the_record = |store: &Path, _: &Snapshot| {
         for path in files_below(store).iter().filter(|it| it.extension().is_some_and(|it| it == "segment")) {
             let (content, file) = (fs::read(path).unwrap(), fs::File::options().write(true).open(path).unwrap());
             memchr::memmem::find_iter(&content, NAME).for_each(|at| file.write_all_at(b"X", at as u64).unwrap());
         }
     };
-    for lose in [empty_the_logs, damage_the_record] {
+    let losses = [empty_the_logs, leave_the_identities, restore_the_volume, damage_the_record];
+    for (lose, lacks_files) in losses.into_iter().zip([true, true, false, false]) {
         let archive = Archive::directory();
         let mut origin = Origin::start(&archive, "");
+        let snapshot = origin.snapshot();
         origin.create("S", &json!({"description": str::from_utf8(NAME).unwrap()}));
         origin.fill("S", 3, 10);
         back_up(&origin.server);
+        let store = origin.server.dir().join("store");
+        wait_until("the log is marked", TIMEOUT, || ["used-000", "used-001"].iter().any(|it| store.join(it).exists()));
         origin.server.kill();
-        lose(&origin.server.dir().join("store"));
+        lose(&store, &snapshot);
         origin.restart();
+        assert_eq!(origin.server.get("/healthz").body.contains("lacks files"), lacks_files);
         origin.create("LATER", &json!({}));
         let said = try_back_up(&origin.server, &[]).stdout;
         assert!(said.contains("complete but for 1 stream"), "{said}");
         origin.api.expect("STREAM.DELETE.LATER", &Value::Null);
         back_up(&origin.server);
         assert_eq!(Vec::from_iter(archive.list().iter().map(|it| it["deleted"] == true)), [true, false]);
+        assert_eq!(archive.list()[1]["lost"], true);
+        origin.config.reload(&origin.server, &Origin::text(&archive, "interval: 100ms, retention: 100ms"));
+        wait_until("the deleted one has expired", TIMEOUT, || archive.list().len() == 1);
         assert_eq!(archive.restored("").api.messages("S"), 3);
 
         origin.config.rewrite(&Origin::text(&archive, "").replace("leat {", "leat { accept_loss: true,"));
         origin.restart();
         back_up(&origin.server);
-        assert_eq!(archive.list()[1]["deleted"], true);
-
-        origin.create("UNSEEN", &json!({}));
-        back_up(&origin.server);
-        origin.api.expect("STREAM.DELETE.UNSEEN", &Value::Null);
-        origin.config.rewrite(&Origin::text(&archive, ""));
-        origin.restart();
-        back_up(&origin.server);
-        assert_eq!(archive.list()[2]["deleted"], true);
+        assert_eq!(archive.list()[0]["deleted"], true);
     }
+}
+
+#[test]
+fn streams_that_end_while_no_backup_runs_count_as_deleted() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    origin.create("MEMORY", &json!({"storage": "memory"}));
+    back_up(&origin.server);
+    origin.config.reload(&origin.server, &format!("jetstream {{ store_dir: store }}\n{SYSTEM}"));
+    origin.api.expect("STREAM.DELETE.S", &Value::Null);
+    origin.server.kill();
+    // The second start has the record from a checkpoint.
+    origin.restart();
+    origin.config.rewrite(&Origin::text(&archive, ""));
+    origin.restart();
+    back_up(&origin.server);
+    assert_eq!(Vec::from_iter(archive.list().iter().map(|it| it["deleted"] == true)), [true, true]);
 }

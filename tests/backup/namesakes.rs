@@ -77,7 +77,7 @@ fn a_restore_names_what_a_volume_has_undone_of_an_earlier_one() {
     back_up(&origin.server);
     let (lost, later) = (origin.contents("S"), origin.snapshot());
     origin.restore_volume(&snapshot);
-    archive.await_deleted(1);
+    assert_eq!(archive.list().iter().filter(|it| it["lost"] == true).count(), 1);
 
     let said = archive.run(&format!("restore --store_dir {}/new", origin.config.dir.path().display()), 0);
     assert!(said.contains("S: restored: 1 message"), "{said}");

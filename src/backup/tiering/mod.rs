@@ -7,6 +7,7 @@
 //!     data/REVISION-RANDOM                   messages: see `objects`
 //!     points/TIME-0                          names the objects that were garbage at that time: see `garbage`
 //!     points/TIME-0-RANK.deleted             empty: the stream was gone at that time
+//!     points/TIME-0-RANK.lost                the same without a deletion
 //! ```
 
 mod anchor;

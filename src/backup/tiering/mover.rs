@@ -11,12 +11,12 @@ use tokio::task::JoinSet;
 use super::objects::{Packer, Vault};
 use super::reads::Reads;
 use super::{Led, ReadSender, Surveyed, TierTask, anchor, garbage};
-use crate::backup::export::{self, Messages, Place, Rest, Slice, Task, ask, read_message};
+use crate::backup::export::{Messages, Place, Rest, Slice, Task, ask, read_message};
 use crate::backup::names::{Folder, Source};
 use crate::backup::sweeps::Sweeps;
 use crate::backup::thread::{Progress, Shared};
 use crate::backup::writer::{Context, describe};
-use crate::backup::{Error, Result};
+use crate::backup::{Error, Result, first_and_more};
 use crate::config::queues::{Keep, Policies};
 use crate::storage::log::format::varint::Reader;
 use crate::storage::stream::TierFolder;
@@ -134,7 +134,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
 impl Mover<'_> {
     async fn survey(&mut self) -> Result<()> {
         let (shards, begun) = (&*self.context.shards, Instant::now());
-        let mut sources = export::sources(shards, self.sweeps.version()).await?;
+        let mut sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
         sources.iter_mut().for_each(|state| state.source.is_of_tiers = true);
         let (mut all, mut here) = (Vec::new(), Vec::new());
         for shard in 0..shards.count() {
@@ -193,11 +193,8 @@ impl Mover<'_> {
             self.streams.insert(key, tracked);
         }
         self.streams.extend(former.into_iter().filter(|(_, tracked)| tracked.is_busy));
-        if let [first, others @ ..] = &left_out[..] {
-            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-            tracing::warn!(
-                "Tiering: local_age and local_bytes have no effect on {first}{more}; see leat manual tiering"
-            );
+        if let Some(streams) = first_and_more(left_out) {
+            tracing::warn!("Tiering: local_age and local_bytes have no effect on {streams}; see leat manual tiering");
         }
     }
 

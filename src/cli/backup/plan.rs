@@ -17,27 +17,26 @@ pub(super) fn choose<'a>(catalog: &'a Catalog, choice: &Choice) -> Result<(Vec<&
         match holder.standing {
             Standing::Uncovered => continue,
             Standing::Deleted if choice.name.is_none() || catalog.has_unreadable_namesake(holder) => {
-                deleted += 1 + others.count();
+                let (lost, earlier): (Vec<_>, Vec<_>) = others.partition(|other| other.standing == Standing::Lost);
+                lost.into_iter().for_each(leave_out_namesake);
+                deleted += 1 + earlier.len();
                 continue;
             }
-            Standing::Present | Standing::Deleted => chosen.push(holder),
+            Standing::Lost if catalog.has_unreadable_namesake(holder) => leave_out_namesake(holder),
+            Standing::Present | Standing::Lost | Standing::Deleted => chosen.push(holder),
         }
         for other in others {
             let is_original = other.point.created == holder.point.created;
-            if other.time > holder.point.made_at() || other.standing == Standing::Present && !is_original {
+            if other.time > holder.point.made_at() || other.standing != Standing::Deleted && !is_original {
                 // It has not simply come before the holder: a volume was restored, or it was lost.
-                leave_out(&format!(
-                    "{}: another stream of that name, which --at {} has",
-                    title(other),
-                    text(other.time)
-                ));
+                leave_out_namesake(other);
             } else if !is_original {
                 // An original is what the holder was restored from.
                 deleted += 1;
             }
         }
     }
-    // A stream that a restored volume lacks counts as deleted too.
+    // A stream that the restored volumes of a cluster lack counts as deleted too.
     if deleted > 0 {
         leave_out(&format!("{} (see leat backup list)", count(deleted as u64, "deleted stream")));
     }
@@ -68,6 +67,10 @@ fn check_sources(catalog: &Catalog, choice: &Choice) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn leave_out_namesake(found: &Found) {
+    leave_out(&format!("{}: another stream of that name, which --at {} has", title(found), text(found.time)));
 }
 
 fn leave_out(what: &str) {

@@ -43,20 +43,24 @@ pub(super) fn loss(found: &Found) -> String {
 
 pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
     for found @ Found { folder, point, live, .. } in catalog.streams() {
-        let is_deleted = found.standing == Standing::Deleted;
         let line = if as_json {
             let entry = json!({
                 "source": folder.source.to_string(), "account": point.account, "stream": point.name,
                 "messages": live.messages(), "bytes": point.bytes, "last_seq": live.last(), "time": text(found.time),
-                "points": found.points, "first_time": text(found.first_time), "deleted": is_deleted,
+                "points": found.points, "first_time": text(found.first_time),
+                "deleted": found.standing == Standing::Deleted, "lost": found.standing == Standing::Lost,
                 "before_loss": found.before_loss().map(text),
             });
             entry.to_string()
         } else {
             let (points, since) = (count(found.points as u64, "point"), text(found.first_time));
-            let deleted = if is_deleted { " (deleted)" } else { "" };
+            let gone = match found.standing {
+                Standing::Deleted => " (deleted)",
+                Standing::Lost => " (lost)",
+                Standing::Present | Standing::Uncovered => "",
+            };
             let (title, summary, loss) = (title(found), summary(found), loss(found));
-            format!("{}  {title}{deleted}: {summary}; {points} since {since}{loss}", folder.source)
+            format!("{}  {title}{gone}: {summary}; {points} since {since}{loss}", folder.source)
         };
         match writeln!(io::stdout(), "{line}") {
             // The reader may be `head`, and gone.

@@ -10,12 +10,16 @@ use crate::storage::log::StreamId;
 use crate::storage::shared::{Description, Gaps, Identity, Item, Tie};
 use crate::storage::store::Store;
 
+/// [`Identity::id`] outside of a cluster. Streams that were restored from one backup differ in their salt.
+pub(super) fn standalone_id(created: Time, salt: Option<u64>) -> u64 {
+    created as u64 ^ salt.unwrap_or(0)
+}
+
 impl Home {
     /// See [`JetStream::identify`](crate::jetstream::JetStream::identify).
     pub(in crate::jetstream) fn identify(&self, of: StreamId) -> Option<(Identity, Option<u64>)> {
         let entry = self.streams.get(of).filter(|entry| !entry.is_channel)?;
-        // Streams that were restored from one backup differ in their salt.
-        let id = entry.recorded.number.unwrap_or(entry.created as u64 ^ entry.recorded.salt.unwrap_or(0));
+        let id = entry.recorded.number.unwrap_or(standalone_id(entry.created, entry.recorded.salt));
         let identity = Identity { account: entry.account_name.to_string(), name: entry.config.name.clone(), id };
         Some((identity, entry.account.filter(|_| !entry.recorded.is_restoring).map(|_| self.mqtt.revision(of))))
     }

@@ -11,17 +11,19 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use super::Context;
+use super::description::standalone_id;
 use super::relocation::group_of;
 use crate::base::clock::{Clock, Time};
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::cluster::Assignment;
-use crate::jetstream::records::StreamRecord;
+use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::storage::consumer::progress::Progress;
 use crate::storage::consumer::{
     self, Consumer, Delivery, Event, Invalid, MemberId, NotAccepted, Occupied, PullRequest, RequestId, Target,
 };
 use crate::storage::log::{Durable, Message, Pending, StreamId, Urgency};
 use crate::storage::replication::{Birth, Members};
+use crate::storage::shared::{Deletion, Identity};
 use crate::storage::store::{
     self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, StateQuery, Store,
     Values,
@@ -44,6 +46,11 @@ impl Context<'_> {
     }
 
     pub(super) fn delete_stream(&mut self, of: StreamId) -> Pending {
+        let known = self.store.stream_meta(of).and_then(KnownStream::decode).filter(|known| known.number.is_none());
+        if let Some(KnownStream { account, config, created, salt, .. }) = known {
+            let identity = Identity { account, name: config.name, id: standalone_id(created, salt) };
+            Deletion::record(self.now, self.store.0, of, &identity);
+        }
         self.store.0.delete_stream(self.now, of, &mut EndedRequests::default()).expect(EXISTS)
     }
 

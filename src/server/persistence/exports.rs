@@ -20,7 +20,7 @@ use crate::base::clock::{Clock, Time};
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::{Pending, StreamId};
-use crate::storage::shared::{AssignmentVerdict, Description, Gaps, Identity, SharedLog, Tie};
+use crate::storage::shared::{AssignmentVerdict, Deletion, Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store};
 use crate::storage::stream::{Lookup, Stamp};
 use crate::streaming::Streaming;
@@ -104,8 +104,9 @@ impl Exports {
     pub(super) fn take(&mut self, services: &mut Services<'_>, task: Task) {
         match task {
             Task::Sources(known, answer) => _ = answer.send(Ok(services.sources(known))),
-            Task::MayLackStreams(answer) => {
-                let _ = answer.send(services.losses.iter().any(Losses::may_be_of_any_stream));
+            Task::Deletions(answer) => {
+                let recorded = services.logs.iter().flat_map(|log| Deletion::all_in(&log.store));
+                let _ = answer.send((!services.losses.iter().any(Losses::are_accepted)).then(|| recorded.collect()));
             }
             Task::Watch(watcher) => self.watcher = Some((watcher, leaders_lost(services.logs))),
             Task::List(after, answer) => {
@@ -217,10 +218,20 @@ impl Capturing {
         let Poll::Ready(anchor) = self.find_anchor(store, of) else {
             return (!self.answer.is_closed()).then_some(self);
         };
-        let damaged = store.stream(of)?.damaged().collect();
+        let (damaged, is_memory) = store.stream(of).map(|it| (it.damaged().collect(), it.config().is_memory()))?;
         let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
         let Self { description, fingerprint, holder, answer, .. } = *self;
-        let _ = answer.send(Ok(Capture { description, fingerprint, holder, state, live, damaged, anchor, hold }));
+        let _ = answer.send(Ok(Capture {
+            description,
+            fingerprint,
+            holder,
+            is_memory,
+            state,
+            live,
+            damaged,
+            anchor,
+            hold,
+        }));
         None
     }
 

@@ -16,7 +16,7 @@ use crate::io::disk::layout::LOSSES;
 use crate::io::disk::regular_file;
 use crate::jetstream::KnownStream;
 use crate::storage::log::recovery::Repair;
-use crate::storage::log::{Kind, LogId, SegmentNo, Slot, StreamId};
+use crate::storage::log::{LogId, SegmentNo, Slot, StreamId};
 use crate::storage::store::Store;
 
 /// Enough for the numbers of some million streams.
@@ -32,12 +32,9 @@ pub(crate) struct Losses {
     open: Vec<Loss>,
     /// What later starts may go on missing.
     accepted: Vec<Extent>,
-    /// Damage may have taken the record that names a stream, and that is not accepted. The log is healthy without it.
-    #[serde(default)]
-    may_lack_records: bool,
-    /// The findings of that kind which are accepted. Later starts may make them again.
-    #[serde(default)]
-    accepted_records: BTreeSet<String>,
+    /// This start has accepted all, also what has left no trace.
+    #[serde(skip)]
+    are_accepted: bool,
     #[serde(skip)]
     remade: Remade,
 }
@@ -160,16 +157,6 @@ impl Loss {
     }
 }
 
-fn may_hide_stream(repair: &Repair) -> bool {
-    match repair {
-        Repair::DamagedRun { run, .. } => matches!(run.kind, Kind::StreamMeta | Kind::Snapshot),
-        _ => matches!(
-            repair,
-            Repair::OrphanedStream { .. } | Repair::LostBatches { .. } | Repair::DamagedCheckpoint { .. }
-        ),
-    }
-}
-
 fn is_there(store: &Store, of: StreamId) -> bool {
     store.stream(of).is_some() && !store.streams.is_set_aside(of)
 }
@@ -208,13 +195,7 @@ impl Losses {
                 losses.open.push(loss);
             }
         }
-        let mut hiding = found.repairs.iter().filter(|repair| may_hide_stream(repair)).map(Repair::to_string);
-        if accepts {
-            losses.accepted_records.extend(hiding);
-            losses.may_lack_records = false;
-        } else {
-            losses.may_lack_records |= hiding.any(|finding| !losses.accepted_records.contains(&finding));
-        }
+        losses.are_accepted = accepts;
         let log = found.directory.display();
         for of in losses.affected(store) {
             tracing::error!("{label}: {log} lacks files that {} needs or may need", stream_name(store, of));
@@ -243,9 +224,8 @@ impl Losses {
         self.open.iter().flat_map(|loss| loss.affected(store)).chain(self.remade.streams.iter().copied()).collect()
     }
 
-    /// Whether one that is not accepted may have taken streams of which nothing is left.
-    pub(super) fn may_be_of_any_stream(&self) -> bool {
-        self.may_lack_records || self.open.iter().any(|loss| loss.may_be_of_any_stream(false))
+    pub(super) fn are_accepted(&self) -> bool {
+        self.are_accepted
     }
 
     /// What a health check says, if anything.

@@ -1,5 +1,8 @@
 //! What a protocol says of its streams for a backup.
 
+use data_encoding::HEXLOWER;
+use sha2::{Digest, Sha256};
+
 use crate::base::clock::Time;
 
 /// Which stream one is.
@@ -10,6 +13,17 @@ pub(crate) struct Identity {
     pub(crate) name: String,
     /// The same on all replicas, and another for each stream that has had the name.
     pub(crate) id: u64,
+}
+
+/// Stands for the parts of an [`Identity`], and has no text of a user in it.
+pub(crate) fn label(account: &str, name: &str, id: u64) -> String {
+    format!("{}-{id:x}", name_hash(account, name))
+}
+
+/// What the labels of all streams with this name begin with.
+pub(crate) fn name_hash(account: &str, name: &str) -> String {
+    // The name of a stream has no blank.
+    HEXLOWER.encode(&Sha256::digest(format!("{name} {account}"))[..16])
 }
 
 /// What the meta leader says to a server that asks whether a stream belongs on it.

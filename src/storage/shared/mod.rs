@@ -4,6 +4,7 @@
 
 mod aside;
 mod channels;
+mod deletions;
 mod description;
 mod gaps;
 mod loads;
@@ -17,7 +18,10 @@ mod twins;
 
 pub(crate) use aside::{delete_set_aside, describe_superseded};
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
-pub(crate) use description::{AssignmentVerdict, ClusterView, Description, Identity, Item, Tie, TieKind};
+pub(crate) use deletions::Deletion;
+pub(crate) use description::{
+    AssignmentVerdict, ClusterView, Description, Identity, Item, Tie, TieKind, label, name_hash,
+};
 pub(crate) use gaps::Gaps;
 pub(crate) use local::LocalValue;
 pub(crate) use log::SharedLog;

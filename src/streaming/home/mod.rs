@@ -46,8 +46,7 @@ use crate::shard::service::Backpressure;
 use crate::shard::service::{Joined, Outbox};
 use crate::storage::consumer::MemberId;
 use crate::storage::log::{Durable, LogId, Pending, StreamId, Urgency};
-use crate::storage::shared::ChannelChange;
-use crate::storage::shared::Quiet;
+use crate::storage::shared::{ChannelChange, Deletion, Identity, Quiet};
 use crate::storage::store::{ConsumerKey, Store, WaitingAnswers};
 use crate::storage::stream;
 
@@ -539,6 +538,9 @@ impl Home {
                 self.unset_member(context, key, record.number);
             }
         }
+        let id = context.store.stream_meta(gone.stream).map_or(0, created_at) as u64;
+        let identity = Identity { account: context.options.cluster_id.clone(), name: gone.name.to_string(), id };
+        Deletion::record(context.now, context.store, gone.stream, &identity);
         // Nobody waits for it.
         let _ = context.store.delete_stream(context.now, gone.stream, &mut Quiet);
         self.changes.push(ChannelChange::Deleted(gone.stream));
