@@ -551,9 +551,13 @@ fn streams_that_a_store_has_lost_do_not_count_as_deleted() {
         origin.fill("S", 3, 10);
         back_up(&origin.server);
         let store = origin.server.dir().join("store");
-        wait_until("the log is marked", TIMEOUT, || ["used-000", "used-001"].iter().any(|it| store.join(it).exists()));
+        wait_until("the log is marked", TIMEOUT, || {
+            ["store.used-000", "store.used-001"].iter().any(|it| store.join(it).exists())
+        });
         origin.server.kill();
         lose(&store, &snapshot);
+        let verified = run_within(TIMEOUT, &["store", "verify", store.to_str().unwrap()], &[]).stdout;
+        assert_eq!(verified.contains("all segments are missing"), lacks_files, "{verified}");
         origin.restart();
         assert_eq!(origin.server.get("/healthz").body.contains("lacks files"), lacks_files);
         origin.create("LATER", &json!({}));

@@ -16,7 +16,7 @@ use crate::support::sandbox::Sandbox;
 use crate::support::seccomp::{Answer, IO_URING};
 use crate::support::small_disk::SmallDisk;
 use crate::support::tls::Authority;
-use crate::support::{leat_command, skip_on_peer};
+use crate::support::{TIMEOUT, leat_command, skip_on_peer, wait_until};
 
 /// What it printed.
 struct Report(String);
@@ -75,6 +75,7 @@ fn a_running_server_and_its_store_are_left_alone() {
     let server = config.server().start();
     let mut api = JsApi::new(server.requester());
     api.create_stream("S", &json!({}));
+    wait_until("the log is marked", TIMEOUT, || server.dir().join("store/store.used-000").exists());
     let before = (names(server.dir()), names(&server.dir().join("store")), server.file("pid"));
     let port = server.addr().port().to_string();
     let args = ["-c", config.path(), "-a", "127.0.0.1", "-p", &port, "-l", "log"];

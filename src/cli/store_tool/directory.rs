@@ -14,7 +14,7 @@ use crate::io::disk::identity::{IdentityError, IdentityFile, Lock, Use};
 use crate::io::disk::layout;
 use crate::io::disk::layout::{IDENTITY, LOCK, NOTE, directory_of, file_of, log_named, slot_named};
 use crate::io::disk::regular_file;
-use crate::io::disk::store_directory::{is_vacant, linked};
+use crate::io::disk::store_directory::{is_vacant, linked, usage};
 use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment};
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::recovery::Files;
@@ -170,8 +170,11 @@ impl StoreDirectory {
         for log in (0..count).map(LogId).filter(|log| !logs.contains(log)) {
             oddities.push(Problem::damage(format!("{}: a log is missing", path.join(directory_of(log)).display())));
         }
-        for log in &logs {
-            let strangers = list(&path.join(directory_of(*log)))?;
+        for directory in logs.iter().map(|log| path.join(directory_of(*log))) {
+            if usage::is_emptied(&directory).map_err(|why| Unusable::Other(why.to_string()))? {
+                oddities.push(Problem::damage(format!("{}: all segments are missing", directory.display())));
+            }
+            let strangers = list(&directory)?;
             let strangers =
                 strangers.into_iter().filter(|(name, _)| slot_named(name).is_none() && !layout::is_in_log(name));
             oddities.extend(strangers.map(|(_, entry)| foreign(entry)));

@@ -6,7 +6,7 @@
 //! store.json                  which store this is, and how many logs it has
 //! store.key                   the encrypted key of an encrypted store
 //! store.import                digests of the other server's files in this directory, if the store was made from them
-//! used-000                    empty: the first log has been written to
+//! store.used-000              empty: the first log has been written to
 //! log-000/store.json          a copy of store.json
 //! log-000/store.key           likewise
 //! log-000/00000000.segment    a segment of the first log
@@ -77,12 +77,12 @@ pub(crate) fn log_named(name: &str) -> Option<LogId> {
 
 /// The name of the file which says that a log has been written to.
 pub(crate) fn usage_mark_of(log: LogId) -> String {
-    format!("used-{:03}", log.0)
+    format!("store.used-{:03}", log.0)
 }
 
 /// The log whose mark has that name.
 pub(crate) fn usage_mark_named(name: &str) -> Option<LogId> {
-    let log = LogId(name.strip_prefix("used-")?.parse().ok()?);
+    let log = LogId(name.strip_prefix("store.used-")?.parse().ok()?);
     (usage_mark_of(log) == name).then_some(log)
 }
 
@@ -133,7 +133,7 @@ mod tests {
             ("store.key", true, true),
             ("store.key.new", true, true),
             ("store.import", true, false),
-            ("used-001", true, false),
+            ("store.used-001", true, false),
             ("newest", false, true),
             ("newest.new", false, true),
             ("00000012.index", false, true),

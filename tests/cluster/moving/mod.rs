@@ -149,7 +149,8 @@ fn the_first_start_imports_and_no_later_one() {
     api(&server).expect("STREAM.DELETE.DELETED", &Value::Null);
     drop(server);
     assert_eq!(volume.old_files(), before);
-    assert_eq!(volume.new_names(), ["log-000", "log-001", "store.import", "store.json"]);
+    let names = ["log-000", "log-001", "store.import", "store.json", "store.used-000", "store.used-001"];
+    assert_eq!(volume.new_names(), names);
 
     let is_as_left = || {
         let server = volume.leat().start();

@@ -12,7 +12,7 @@ mod data_dirs;
 mod growth;
 pub(crate) mod linked;
 mod unlocking;
-pub(super) mod usage;
+pub(crate) mod usage;
 
 use std::fmt;
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -258,7 +258,7 @@ impl StoreDirectory {
         let unlocked = unlocking::unlock(path, named, &copies, keys)?;
         let named = Named { is_encrypted: unlocked.is_some(), ..named };
         for (directory, told) in &copies {
-            let is_emptied = (*told == IdentityFile::Missing || usage::is_marked(directory)) && !was_used(directory)?;
+            let is_emptied = *told == IdentityFile::Missing && !was_used(directory)? || usage::is_emptied(directory)?;
             if is_emptied {
                 // It comes first: with its identity and without its mark, the log looks like one that has never been written.
                 regular_file::replace(directory, LOSSES, b"")

@@ -3,7 +3,7 @@
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 
-use super::{Unusable, entries, log_path, number_of};
+use super::{Unusable, entries, log_path, number_of, was_used};
 use crate::io::disk::layout::{NOTE, usage_mark_named, usage_mark_of};
 use crate::io::disk::regular_file;
 use crate::storage::log::LogId;
@@ -12,8 +12,9 @@ fn mark_of(directory: &Path) -> Option<PathBuf> {
     Some(directory.with_file_name(usage_mark_of(LogId(number_of(directory)?))))
 }
 
-pub(super) fn is_marked(directory: &Path) -> bool {
-    mark_of(directory).is_some_and(|mark| mark.exists())
+/// Whether the directory of a log has a mark, and nothing of what was written.
+pub(crate) fn is_emptied(directory: &Path) -> Result<bool, Unusable> {
+    Ok(mark_of(directory).is_some_and(|mark| mark.exists()) && !was_used(directory)?)
 }
 
 /// For the directory of a log whose note is on disk. The log works without the mark, and the next start tries again.
@@ -30,7 +31,8 @@ pub(super) fn review(path: &Path, logs: u16) -> Result<(), Unusable> {
     for entry in entries(path)? {
         let log = entry.file_name().and_then(|name| usage_mark_named(name.to_str()?));
         if log.is_some_and(|LogId(log)| !used.contains(&log)) {
-            fs::remove_file(&entry).map_err(|error| Unusable::Io(entry, error))?;
+            // If it stays, starts report the loss again until the log is written to.
+            let _ = fs::remove_file(entry);
         }
     }
     Ok(())
