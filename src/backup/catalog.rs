@@ -4,7 +4,7 @@
 //! they do not always follow each other: a mark comes late, and a restored volume brings a deleted stream back. The name then belongs
 //! to the one without a mark that was seen last, by a point or else by being made. So each point can be chosen by its own time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use futures_util::{StreamExt as _, stream};
 
@@ -146,8 +146,8 @@ impl Catalog {
                 Err(error) => all.unreadable.push((folder, error)),
             }
         }
-        let claim = |found: &Found| (matches!(found.standing, Standing::Present | Standing::Uncovered), found.seen_at);
-        all.found.sort_unstable_by(|one, other| (one.full_name(), claim(one)).cmp(&(other.full_name(), claim(other))));
+        all.found.sort_unstable_by(|one, other| one.full_name().cmp(&other.full_name()));
+        all.found.chunk_by_mut(|one, next| one.full_name() == next.full_name()).for_each(sort_by_claim);
         Ok(all)
     }
 
@@ -174,6 +174,18 @@ impl Catalog {
         sources.extend(self.unreadable.iter().map(|(folder, _)| &folder.source));
         sources
     }
+}
+
+/// A lost stream goes before deleted ones, such as an empty one that an application has made in its place, but not before its own
+/// restored copy.
+fn sort_by_claim(namesakes: &mut [Found]) {
+    namesakes.sort_unstable_by_key(|found| found.seen_at);
+    let last_copies = HashMap::<_, _>::from_iter(namesakes.iter().map(|found| (found.point.created, found.seen_at)));
+    namesakes.sort_by_key(|found| match found.standing {
+        Standing::Present | Standing::Uncovered => 2,
+        Standing::Lost if last_copies[&found.point.created] == found.seen_at => 1,
+        Standing::Lost | Standing::Deleted => 0,
+    });
 }
 
 fn covered(all: &[Found]) -> impl Iterator<Item = &Found> {

@@ -91,6 +91,25 @@ fn a_restore_names_what_a_volume_has_undone_of_an_earlier_one() {
 }
 
 #[test]
+fn a_lost_stream_goes_before_a_deleted_namesake_unless_that_was_its_copy() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    let snapshot = origin.snapshot();
+    origin.create("S", &json!({}));
+    origin.fill("S", 3, 10);
+    back_up(&origin.server);
+    origin.restore_volume(&snapshot);
+    origin.create("S", &json!({}));
+    for messages in [3, 4] {
+        back_up(&origin.server);
+        origin.delete("S");
+        archive.run(&format!("restore --server {} --stream S", origin.server.url()), 0);
+        assert_eq!(origin.api.messages("S"), messages);
+        origin.fill("S", 1, 10);
+    }
+}
+
+#[test]
 fn a_deleted_stream_does_not_take_the_place_of_one_with_a_damaged_point() {
     let (archive, mut origin) = Origin::backed_up(1, 10);
     origin.delete("S");

@@ -84,7 +84,7 @@ pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
         let name = printable(&server.name);
         let but = match ended.map_or(0, |report| report.left_out_streams) {
             0 => String::new(),
-            streams => format!(" but for {} that it does not serve", count(streams as u64, "stream")),
+            streams => format!(" but for {} that it does not serve or has lost", count(streams as u64, "stream")),
         };
         match asked {
             Ok(_) => _ = writeln!(io::stdout(), "{name}: complete{but}, {} written", HumanBytes(uploaded_bytes)),
