@@ -52,7 +52,7 @@ pub(super) struct Scheduler<'a> {
     /// A shard tells that a replica has lost its leader, who may have left its point unfinished.
     leader_lost: Arc<Notify>,
     unserved: Unserved,
-    /// The streams that have been unserved since a full backup was asked for.
+    /// Unserved streams that a full backup has not reached.
     owed_full: HashSet<Folder>,
     listing_failure: Option<String>,
     reported_at: Instant,
@@ -270,6 +270,7 @@ impl<'a> Scheduler<'a> {
         for (stream, Listed { fingerprint, is_unserved, .. }) in all {
             let (wants_full, folder) = (wants_full || owed_full.contains(&stream.folder), stream.folder.clone());
             let Some(fingerprint) = fingerprint else {
+                let wants_full = wants_full || former.get(&folder).is_some_and(|known| known.wants_full);
                 self.owed_full.extend((wants_full && is_unserved).then_some(folder));
                 continue;
             };
@@ -375,7 +376,7 @@ impl<'a> Scheduler<'a> {
 impl Drop for Scheduler<'_> {
     /// A reload replaces it, and the next one has to finish a full backup.
     fn drop(&mut self) {
-        if self.streams.values().any(|tracked| tracked.wants_full) {
+        if self.streams.values().any(|tracked| tracked.wants_full) || !self.owed_full.is_empty() {
             self.shared.request_full();
         }
     }
