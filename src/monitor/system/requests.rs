@@ -176,7 +176,8 @@ impl System {
             .as_ref()
             .and_then(|service| Some(format!("{} of {}", service.ft_group.as_ref()?, service.cluster_id)));
         if facts.is_standby {
-            return Ok(data(&Status { report: None, ft_group }));
+            let status = facts.options.recovery.backup.as_ref().map(|_| Status { report: None, ft_group });
+            return Ok(status.map_or(Outcome::Silence, |status| data(&status)));
         }
         let Some(backup) = facts.archivers.as_ref().map(|it| &it.backup).filter(|_| facts.stores) else {
             return Ok(Outcome::Silence);
