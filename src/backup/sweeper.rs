@@ -85,7 +85,7 @@ impl Sweeper {
 
     /// Makes no request unless the existing streams have lately been replaced, or a folder expires.
     pub(super) async fn run(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
-        let (archive, &Inventory { ref existing, listed_at, meta_lead, .. }) = (&context.archive, inventory);
+        let existing = &inventory.existing;
         if inventory.is_audit {
             self.listings_due = LISTINGS;
         }
@@ -93,6 +93,18 @@ impl Sweeper {
             self.find_suspects(context, source, inventory).await?;
         }
         self.suspects.retain(|folder, _| !existing.contains(folder));
+        let marked = self.mark_suspects(context, inventory).await;
+        // A volume that was restored brings streams back.
+        while let Some((folder, mark)) = self.gone.iter().find(|(folder, _)| existing.contains(folder)) {
+            context.archive.delete(&[folder.point(*mark)]).await?;
+            self.gone.remove(&folder.clone());
+        }
+        self.delete_expired(context, inventory.meta_lead).await.and(marked)
+    }
+
+    /// One that fails holds up no other.
+    async fn mark_suspects(&mut self, context: &Context, inventory: &Inventory) -> Result<()> {
+        let (archive, &Inventory { listed_at, meta_lead, .. }) = (&context.archive, inventory);
         let due = self.suspects.iter().filter(|(_, suspect)| suspect.due <= listed_at);
         let due = Vec::from_iter(due.map(|(folder, suspect)| (folder.clone(), suspect.was_seen)));
         let needs_records = meta_lead.is_none() && due.iter().any(|(_, was_seen)| !was_seen);
@@ -120,12 +132,7 @@ impl Sweeper {
                 Err(error) => failure = Some(error),
             }
         }
-        // A volume that was restored brings streams back.
-        while let Some((folder, mark)) = self.gone.iter().find(|(folder, _)| existing.contains(folder)) {
-            archive.delete(&[folder.point(*mark)]).await?;
-            self.gone.remove(&folder.clone());
-        }
-        self.delete_expired(context, meta_lead).await.and(failure.map_or(Ok(()), Err))
+        failure.map_or(Ok(()), Err)
     }
 
     async fn delete_expired(&mut self, context: &Context, meta_lead: Option<(Place, u64)>) -> Result<()> {
