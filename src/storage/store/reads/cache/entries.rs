@@ -152,6 +152,13 @@ impl Entries {
         self.attach_run(key, stream, Arc::new(run))
     }
 
+    /// The same for one that has all messages of its numbers. Runs that end among those could hide it from [`Entries::run`].
+    pub(super) fn insert_whole_run(&mut self, stream: StreamId, run: DecodedRun, queue: Queue) {
+        let within = self.runs.range((stream, run.first_seq)..(stream, run.last_seq)).map(|(name, _)| *name);
+        Vec::from_iter(within).iter().for_each(|name| _ = self.runs.remove(name));
+        self.insert_run(stream, run, queue);
+    }
+
     /// Adds a run to the entry that it was decoded from.
     pub(super) fn attach_run(&mut self, to: Key, stream: StreamId, run: Arc<DecodedRun>) -> Arc<DecodedRun> {
         let name = (stream, run.last_seq);
@@ -286,6 +293,7 @@ fn ghost(position: Position) -> (SegmentNo, u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::log::Message;
 
     const MIB: u32 = 1 << 20;
 
@@ -317,6 +325,19 @@ mod tests {
         (0..4).for_each(|mib| read(&mut entries, mib, Queue::Kept));
         assert_eq!((replay(&mut entries, 100..1000), replay(&mut entries, 0..4)), (900, 0));
         assert!(entries.bytes() <= entries.limit);
+    }
+
+    #[test]
+    fn short_runs_do_not_hide_a_whole_one() {
+        let (mut entries, stream) = (Entries::new(16 << 20), StreamId::new(1).unwrap());
+        let (subject, reply, headers, payload) = (&b"s"[..], &[][..], &[][..], &[][..]);
+        let message = |seq| Message { seq, time: 0, subject, reply, headers, payload, expires: None, id: None };
+        let messages = Vec::from_iter((1..=50).map(message));
+        for later in messages[20..].chunks(1) {
+            entries.insert_run(stream, DecodedRun::in_memory(later), Queue::Probation);
+        }
+        entries.insert_whole_run(stream, DecodedRun::in_memory(&messages), Queue::Kept);
+        assert!((1..=50).all(|seq| entries.run(stream, seq).is_some()));
     }
 
     #[test]

@@ -196,7 +196,7 @@ impl Cache {
 
     /// Takes over a run that was read from the archive.
     pub(in crate::storage::store) fn insert_archived(&mut self, stream: StreamId, run: DecodedRun, queue: Queue) {
-        self.entries.insert_run(stream, run, queue);
+        self.entries.insert_whole_run(stream, run, queue);
     }
 
     /// Whether the byte at `position` is in memory.
