@@ -563,9 +563,9 @@ fn gets_with_close_numbers_read_nothing_ahead() {
     origin.restart();
     await_archived(&origin.server);
     origin.restart();
-    for seq in [30, 40] {
-        assert_eq!(origin.get(&json!({"seq": seq}))["message"]["seq"], seq);
-    }
+    assert_eq!(origin.get(&json!({"seq": 30}))["message"]["seq"], 30);
+    assert_eq!(origin.get(&json!({"seq": 35, "next_by_subj": "S.0"}))["message"]["seq"], 35);
+    assert_eq!(origin.get(&json!({"seq": 40}))["message"]["seq"], 40);
     archive.objects("data").iter().for_each(|path| fs::remove_file(path).unwrap());
     assert_eq!(origin.get(&json!({"seq": 50}))["error"]["err_code"], 10051);
 }

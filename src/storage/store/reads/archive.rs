@@ -219,14 +219,16 @@ impl Reader<'_> {
         object: &Object,
         waiter: Wake,
     ) -> Fetched {
+        let is_scan = pattern == Pattern::InOrder;
         if let Some(run) = self.cache.run(of, seq) {
             self.cache.hits += 1;
-            self.scan_ahead(of, &run, object);
+            if is_scan {
+                self.scan_ahead(of, &run, object);
+            }
             return Fetched::Run(run);
         }
         let (reads, tier) =
             (&mut self.reads.archive, self.streams.existing(of).stream.tier().expect("it has an object"));
-        let is_scan = pattern == Pattern::InOrder;
         let wanted = if is_scan { (Demand::Scan, READ_BYTES_MIN) } else { (Demand::Single, 0) };
         let obstacle = reads.obstacle(of, wanted.0);
         if reads.bringing(of, seq).is_none() && obstacle.is_none() {

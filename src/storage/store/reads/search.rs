@@ -4,7 +4,7 @@
 //! turn: the read brings one.
 
 use super::indexed::{Indexed, known};
-use super::{Fetched, Reader};
+use super::{Fetched, Pattern, Reader};
 use crate::base::clock::Time;
 use crate::base::subject::matches;
 use crate::base::work::{self, WorkMeter};
@@ -187,7 +187,9 @@ impl Reader<'_> {
             && (from..=upto).contains(&seq)
         {
             *cursor = seq;
-            let run = match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
+            // Most searches end in their first run, and the archive is slow to bring more.
+            let pattern = if block.position.is_none() && near.is_none() { Pattern::Point } else { Pattern::InOrder };
+            let run = match self.fetch_as(pattern, of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
                 Fetched::Run(run) => run,
                 Fetched::Wait(failure) => return Some(failure.map_or(Search::Later, Search::Failed)),
                 Fetched::Lost(_) => return Some(Search::Failed(ReadError::Damaged(seq))),
