@@ -16,6 +16,19 @@ pub(super) enum FormatState {
 }
 
 impl FormatState {
+    /// When it is asked for again, if the last request has just failed.
+    pub(super) fn retry_at(self, now: Tick) -> Option<Tick> {
+        if let Self::Due(retry_at) = self { Some(retry_at).filter(|at| now < *at) } else { None }
+    }
+
+    /// Returns whether it is raised. If not, makes the `request` unless one is under way or has just failed.
+    pub(super) fn require(&mut self, now: Tick, request: impl FnOnce() -> RequestId) -> bool {
+        if matches!(self, Self::Unneeded | Self::Due(_)) && self.retry_at(now).is_none() {
+            *self = Self::Raising(request());
+        }
+        *self == Self::Raised
+    }
+
     /// Takes the outcome of a request. Returns whether that was the one to raise the format, which is due again at
     /// `retry_at` if it has failed.
     pub(super) fn completed(&mut self, id: RequestId, outcome: &Outcome, retry_at: Tick) -> bool {

@@ -6,7 +6,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::Poll;
 
-use super::format_state::FormatState;
 use super::reads::archive::ArchiveRead;
 use super::{Barrier, Hold, Store, StreamSlot};
 use crate::base::clock::{Clock, Tick, Time};
@@ -225,20 +224,14 @@ impl Tiering<'_> {
 
     /// Asks for the format of stores with objects, unless the stream has had one.
     fn has_format(&mut self, now: &Clock, of: StreamId) -> bool {
-        if self.0.streams.existing(of).stream.tier().is_some() {
-            return true;
-        }
-        if matches!(self.0.replicas.tier_format, FormatState::Unneeded | FormatState::Due(_)) && !self.lacks_format(now)
-        {
-            let request = self.0.log.raise_format(Format::Tiered, &mut self.0.agenda.requests);
-            self.0.replicas.tier_format = FormatState::Raising(request);
-        }
-        self.0.replicas.tier_format == FormatState::Raised
+        let Store { streams, replicas, log, agenda, .. } = &mut *self.0;
+        streams.existing(of).stream.tier().is_some()
+            || replicas.tier_format.require(now.tick(), || log.raise_format(Format::Tiered, &mut agenda.requests))
     }
 
     /// Whether that has just failed. No first object is planned then.
     pub(crate) fn lacks_format(&self, now: &Clock) -> bool {
-        matches!(self.0.replicas.tier_format, FormatState::Due(retry_at) if now.tick() < retry_at)
+        self.0.replicas.tier_format.retry_at(now.tick()).is_some()
     }
 
     /// Decides on an object that is in the archive for good. `Ok(false)` if it is garbage, since the leader has changed.

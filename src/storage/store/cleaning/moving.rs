@@ -11,7 +11,6 @@ use crate::storage::log::format::codec;
 use crate::storage::log::log::Moved;
 use crate::storage::log::{self, Batch, Kind, Message, RUN_BYTES, Run, SegmentNo, SpaceClass, StreamId, records};
 use crate::storage::store::Wake;
-use crate::storage::store::format_state::FormatState;
 use crate::storage::store::reads::{Fetched, Pattern};
 use crate::storage::stream::Stream;
 
@@ -123,16 +122,14 @@ impl Cleaning<'_> {
 
     /// Whether compressed runs may be written. Cleaning that has to be goes on without, if the format cannot be raised.
     fn may_compress(&mut self, now: &Clock, is_optional: bool) -> Poll<bool> {
-        match self.cleaner.format {
-            FormatState::Raised => return Poll::Ready(true),
-            FormatState::Raising(_) => {}
-            FormatState::Due(retry_at) if now.tick() < retry_at && is_optional => self.put_off(retry_at),
-            FormatState::Due(retry_at) if now.tick() < retry_at => return Poll::Ready(false),
-            FormatState::Unneeded | FormatState::Due(_) => {
-                self.cleaner.format = FormatState::Raising(
-                    self.reader.log.raise_format(log::Format::Compressed, &mut self.reader.agenda.requests),
-                );
-            }
+        let request = || self.reader.log.raise_format(log::Format::Compressed, &mut self.reader.agenda.requests);
+        if self.cleaner.format.require(now.tick(), request) {
+            return Poll::Ready(true);
+        }
+        match self.cleaner.format.retry_at(now.tick()) {
+            Some(retry_at) if is_optional => self.put_off(retry_at),
+            Some(_) => return Poll::Ready(false),
+            None => {}
         }
         Poll::Pending
     }
