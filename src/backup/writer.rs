@@ -305,18 +305,7 @@ impl Chain {
 
         name.parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
         name.kind = if is_complete { PointKind::Complete } else { PointKind::Partial };
-        archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
-        if is_complete {
-            let samples = self.base.iter().map(|base| folder.point(base.name)).chain(point.samples(folder));
-            let missing = archive.find_missing(samples.collect()).await?;
-            // If this server was held up for the retention, the next leader has let them expire.
-            if let Some(path) = missing.filter(|_| time > now().saturating_sub(context.retention_ns)) {
-                // The objects stay, since the next leader may have built on the point.
-                archive.delete(&[folder.point(name)]).await?;
-                return Err(Error::Missing(path));
-            }
-            context.note_point(folder, name).await;
-        }
+        self.put_point(context, folder, name, &point).await?;
         if let Some(partial) = partial {
             // If it stays, it expires like any other.
             let _ = archive.delete(&[folder.point(partial)]).await;
@@ -328,6 +317,24 @@ impl Chain {
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
         (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live)), false);
         Ok(Written { covered: is_complete.then_some(begun), failure })
+    }
+
+    /// Takes a complete one back if something that it builds on has gone meanwhile.
+    async fn put_point(&self, context: &Context, folder: &Folder, name: PointName, point: &Point) -> Result<()> {
+        let archive = &context.archive;
+        archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
+        if name.kind == PointKind::Complete {
+            let samples = self.base.iter().map(|base| folder.point(base.name)).chain(point.samples(folder));
+            let missing = archive.find_missing(samples.collect()).await?;
+            // If this server was held up for the retention, the next leader has let them expire.
+            if let Some(path) = missing.filter(|_| name.time > now().saturating_sub(context.retention_ns)) {
+                // The objects stay, since the next leader may have built on the point.
+                archive.delete(&[folder.point(name)]).await?;
+                return Err(Error::Missing(path));
+            }
+            context.note_point(folder, name).await;
+        }
+        Ok(())
     }
 
     /// Gives a point its chunks and parts. Returns whether it is complete, and [`Written::failure`].
