@@ -32,9 +32,10 @@ pub(crate) struct Losses {
     open: Vec<Loss>,
     /// What later starts may go on missing.
     accepted: Vec<Extent>,
-    /// This start has accepted all, also what has left no trace.
+    /// The last start that has accepted all, also what has left no trace here; and whether that is this one.
+    accepted_at: Option<Time>,
     #[serde(skip)]
-    are_accepted: bool,
+    accepts: bool,
     #[serde(skip)]
     remade: Remade,
 }
@@ -195,7 +196,9 @@ impl Losses {
                 losses.open.push(loss);
             }
         }
-        losses.are_accepted = accepts;
+        // A clock that was ahead must not accept later losses.
+        losses.accepted_at = accepts.then_some(found.now).or(losses.accepted_at.filter(|time| *time <= found.now));
+        losses.accepts = accepts;
         let log = found.directory.display();
         for of in losses.affected(store) {
             tracing::error!("{label}: {log} lacks files that {} needs or may need", stream_name(store, of));
@@ -224,8 +227,9 @@ impl Losses {
         self.open.iter().flat_map(|loss| loss.affected(store)).chain(self.remade.streams.iter().copied()).collect()
     }
 
-    pub(super) fn are_accepted(&self) -> bool {
-        self.are_accepted
+    /// See [`Deletions::accepted_until`](crate::backup::export::Deletions::accepted_until).
+    pub(super) fn accepted_until(&self) -> Option<Time> {
+        self.accepts.then_some(Time::MAX).or(self.accepted_at)
     }
 
     /// What a health check says, if anything.
