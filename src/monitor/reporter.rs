@@ -187,7 +187,11 @@ pub(super) fn health(source: &dyn Source, params: &HealthzParams) -> Result<Heal
         warnings.extend(service.warnings);
     }
     for (name, report) in [("backup", facts.backup_report()), ("tiering", facts.tiering_report())] {
-        warnings.extend(report.and_then(|it| it.failure).map(|it| format!("{name} fails: {it}")));
+        let Some(report) = report else { continue };
+        warnings.extend(report.failure.map(|it| format!("{name} fails: {it}")));
+        let count = Some(report.left_out_streams).filter(|count| *count > 0);
+        warnings
+            .extend(count.map(|count| format!("{name}: streams that are lost or not served: {count}; see the log")));
     }
     // What a shard that is too busy to answer has is not missing.
     let examined = if facts.stores && facts.options.jetstream.is_some() {

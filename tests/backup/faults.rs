@@ -563,6 +563,8 @@ fn streams_that_a_store_has_lost_do_not_count_as_deleted() {
         origin.create("LATER", &json!({}));
         let said = try_back_up(&origin.server, &[]).stdout;
         assert!(said.contains("complete but for 1 stream"), "{said}");
+        assert_eq!(Metrics::of(&origin.server, "").sum("leat_backup_left_out_streams", ""), 1);
+        assert!(origin.server.get("/healthz").body.contains("lost or not served: 1"));
         origin.api.expect("STREAM.DELETE.LATER", &Value::Null);
         back_up(&origin.server);
         assert_eq!(Vec::from_iter(archive.list().iter().map(|it| it["deleted"] == true)), [true, false]);

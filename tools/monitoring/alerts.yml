@@ -143,6 +143,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.instance }} lacks the last {{ $value | humanizeDuration }}"
+      - alert: LeatStreamsLost
+        expr: leat_backup_left_out_streams > 0 or leat_tiering_lost_streams > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost streams of its archive, or does not serve them; see its log"
       - alert: LeatTieringFails
         expr: leat_tiering_failing == 1
         for: 2m

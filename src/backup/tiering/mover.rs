@@ -262,7 +262,7 @@ impl Mover<'_> {
         let progress = Progress {
             covered: Instant::now(),
             pending_streams: self.streams.values().filter(|tracked| tracked.led.is_due).count(),
-            left_out_streams: 0,
+            left_out_streams: self.sweeps.count_lost(),
             archived_bytes: self.streams.values().map(|tracked| tracked.led.archived_bytes).sum(),
         };
         self.shared.report(progress, failure.cloned());

@@ -110,6 +110,7 @@ const BACKUP_GAUGES: &[Column<Report>] = &[
     ("leat_backup_pending_streams", "Streams with changes that are still to be written.", |it| {
         it.pending_streams as u64
     }),
+    ("leat_backup_left_out_streams", "Streams that are lost, or kept and not served.", |it| it.left_out_streams as u64),
     ("leat_backup_failing", "1 while a failure has not been made good.", |it| it.failure.is_some().into()),
 ];
 
@@ -125,6 +126,9 @@ const TIERING_GAUGES: &[Column<Report>] = &[
     }),
     ("leat_tiering_pending_streams", "Streams with objects that are still to be written.", |it| {
         it.pending_streams as u64
+    }),
+    ("leat_tiering_lost_streams", "Streams with objects that the store lacks and has not deleted.", |it| {
+        it.left_out_streams as u64
     }),
     ("leat_tiering_failing", "1 while a failure has not been made good.", |it| it.failure.is_some().into()),
 ];
