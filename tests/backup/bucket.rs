@@ -1,12 +1,17 @@
 //! A real server of S3, on this machine and with static keys.
 
-use std::fs;
-use std::net::{SocketAddr, TcpStream};
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Stdio;
+use std::sync::mpsc;
+use std::{fs, thread};
 
 use serde_json::json;
 
 use super::{Archive, Origin, back_up, try_back_up};
+use crate::operation::metrics::Metrics;
+use crate::support::config::Config;
+use crate::support::js_api::JsApi;
 use crate::support::scripts::KillOnDrop;
 use crate::support::{TIMEOUT, free_port, http_get, require, wait_until};
 
@@ -41,6 +46,69 @@ pub(super) fn start() -> (KillOnDrop, Archive) {
         ("AWS_SECRET_ACCESS_KEY", KEY.into()),
     ];
     (process, archive)
+}
+
+/// Gives each connection to `serve`, with its number.
+fn listen(mut serve: impl FnMut(usize, TcpStream) + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+    thread::spawn(move || listener.incoming().flatten().enumerate().for_each(|(nth, client)| serve(nth, client)));
+    url
+}
+
+/// For a request without a body. `body` is given its head.
+fn respond(mut client: TcpStream, status: &str, body: impl FnOnce(&str) -> String) {
+    let lines = BufReader::new(&client).lines().map_while(Result::ok);
+    let body = body(&Vec::from_iter(lines.take_while(|line| !line.is_empty())).concat());
+    let _ = write!(client, "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+}
+
+#[test]
+fn requests_that_the_bucket_asks_to_slow_down_are_repeated() {
+    let (_process, archive) = start();
+    let (endpoint, (refused, refusals)) = (archive.variables[0].1.clone(), mpsc::channel());
+    let target = endpoint.replace("http://", "");
+    let proxy = listen(move |nth, client| {
+        if let Some(status) = ["503 Slow Down", "500 Internal Server Error"].get(nth) {
+            refused.send(()).expect("the test waits");
+            return respond(client, status, |_| String::new());
+        }
+        let server = TcpStream::connect(&target).expect("minio listens");
+        for (from, to) in [(&client, &server), (&server, &client)] {
+            let [mut from, mut to] = [from, to].map(|end| end.try_clone().expect("a descriptor"));
+            thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Write)));
+        }
+    });
+    let mut origin = Origin::start_with(&Origin::text(&archive, "").replace(&endpoint, &proxy));
+    origin.create("S", &json!({}));
+    origin.fill("S", 3, 10);
+    back_up(&origin.server);
+    assert_eq!(refusals.try_iter().count(), 2);
+    assert_eq!(Metrics::of(&origin.server, "").sum("leat_backup_failures_total", ""), 0);
+    assert_eq!(archive.restored("").api.messages("S"), 3);
+}
+
+#[test]
+fn the_metadata_service_is_asked_only_if_that_is_configured() {
+    let ((_process, archive), (asked, questions)) = (start(), mpsc::channel());
+    let service = listen(move |_, client| {
+        asked.send(()).expect("the test waits");
+        let login =
+            json!({"AccessKeyId": KEY_ID, "SecretAccessKey": KEY, "Token": "", "Expiration": "2200-01-01T00:00:00Z"});
+        respond(client, "200 OK", |head| if head.contains("/word ") { login.to_string() } else { "word".to_owned() });
+    });
+    let keys = format!("access_key_id: {KEY_ID}, secret_access_key: {KEY}");
+    let config = Config::new(&Origin::text(&archive, "").replace(&keys, "instance_credentials: false"));
+    let builder = || config.server().env("AWS_METADATA_ENDPOINT", &service).env("NO_PROXY", "127.0.0.1");
+    let refused = builder().start_in_vain();
+    assert!(refused.stderr.contains("or other credentials"), "{}", refused.stderr);
+    assert_eq!(questions.try_iter().count(), 0);
+
+    config.rewrite(&Origin::text(&archive, "").replace(&keys, "instance_credentials: true"));
+    let server = builder().start();
+    JsApi::new(server.requester()).create_stream("S", &json!({}));
+    back_up(&server);
+    assert!(questions.try_iter().count() > 0 && archive.list().len() == 1);
 }
 
 #[test]
