@@ -67,7 +67,7 @@ pub(super) enum Action {
     },
 }
 
-/// Brings streams and channels back from an archive: into a running server or cluster, or into a store (see leat manual backup)
+/// Brings streams back from an archive into a running server or cluster, or streams and channels into a store (see leat manual backup)
 #[derive(Clone, Debug, PartialEq, Eq, Parser)]
 #[command(name = RESTORE, bin_name = RESTORE, no_binary_name = true, after_help = NOTES)]
 pub(crate) struct RestoreArguments {
