@@ -17,7 +17,7 @@ use crate::base::clock::Time;
 use crate::base::work::WorkMeter;
 use crate::jetstream::api::requests::GetRequest;
 use crate::storage::log::{Message, Pending, StreamId};
-use crate::storage::store::{Barrier, Got, Hold, ReadError, Search};
+use crate::storage::store::{Barrier, Bisection, Got, Hold, ReadError, Search};
 use crate::storage::stream::{Lookup, Scanned};
 
 /// Bytes after which a batch ends, also if more are asked for.
@@ -68,14 +68,14 @@ struct Found {
 #[derive(Debug)]
 enum Sought {
     /// The number of the first message that is not older, then those of a subject, or all if that is empty.
-    Since(Time, Vec<u8>),
+    Since(Time, Vec<u8>, Bisection),
     From(u64, Vec<u8>),
     /// The subjects that some filters match.
     Subjects {
         search: Box<MultiLast>,
         from: u64,
         upto: Option<u64>,
-        until: Option<Time>,
+        until: Option<(Time, Bisection)>,
     },
     /// The last message of each subject from a number on, and up to another.
     Last {
@@ -123,10 +123,10 @@ impl Batch {
                     search: Box::new(search),
                     from: *seq,
                     upto,
-                    until: up_to_time.0,
+                    until: up_to_time.0.map(|time| (time, Bisection::default())),
                 })
             }
-            Some(time) => Sought::Since(time, next_by_subj.clone().into_bytes()),
+            Some(time) => Sought::Since(time, next_by_subj.clone().into_bytes(), Bisection::default()),
             None => Sought::From(*seq, next_by_subj.clone().into_bytes()),
         };
         Some(Self {
@@ -204,7 +204,7 @@ impl Batch {
         loop {
             let next = match &mut self.sought {
                 Sought::Nothing | Sought::Failed(_) => return Some(Ok(())),
-                Sought::Since(time, subject) => match store.search_since(self.of, *time)? {
+                Sought::Since(time, subject, known) => match store.search_since(self.of, *time, known)? {
                     Ok(first) => Sought::From(first, std::mem::take(subject)),
                     Err(error) => return Some(Err(status_of(error))),
                 },
@@ -249,8 +249,8 @@ impl Batch {
                     return None;
                 }
                 Sought::Subjects { search, from, upto, until } => {
-                    if let Some(until) = until {
-                        match store.search_since(self.of, *until)? {
+                    if let Some((until, known)) = until {
+                        match store.search_since(self.of, *until, known)? {
                             Ok(first) => *upto = Some(first - 1),
                             Err(error) => return Some(Err(status_of(error))),
                         }

@@ -25,7 +25,7 @@ use crate::jetstream::api::requests::{DeleteMessageRequest, GetRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Outbox, Source};
 use crate::storage::log::{Message, Pending, StreamId};
-use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
+use crate::storage::store::{Backwards, Barrier, Bisection, Got, ReadError, Search};
 use crate::storage::stream::Refused;
 use crate::wire::moves::MovedTo;
 
@@ -58,7 +58,7 @@ enum Which {
     /// The first one of a subject, from a number on.
     Next(Vec<u8>, u64),
     /// The first one that is not older, of a subject if that is not empty.
-    Since(crate::base::clock::Time, Vec<u8>),
+    Since(crate::base::clock::Time, Vec<u8>, Bisection),
 }
 
 /// How it is answered.
@@ -98,7 +98,7 @@ impl Get {
             Which::Seq(seq) => Search::Found(*seq),
             Which::Last(subject, search) => store.newest_match(self.of, subject, search),
             Which::Next(subject, from) => store.first_match(self.of, subject, from),
-            Which::Since(time, subject) => match store.search_since(self.of, *time) {
+            Which::Since(time, subject, known) => match store.search_since(self.of, *time, known) {
                 None => Search::Later,
                 Some(Err(error)) => Search::Failed(error),
                 Some(Ok(seq)) if subject.is_empty() => Search::Found(seq),
@@ -161,7 +161,7 @@ impl Which {
     fn filter(&self) -> &[u8] {
         match self {
             Self::Seq(_) => b"",
-            Self::Last(filter, _) | Self::Next(filter, _) | Self::Since(_, filter) => filter,
+            Self::Last(filter, _) | Self::Next(filter, _) | Self::Since(_, filter, _) => filter,
         }
     }
 
@@ -177,7 +177,7 @@ impl Which {
             return None;
         }
         match start_time.0 {
-            Some(time) => Some(Self::Since(time, next.to_vec())),
+            Some(time) => Some(Self::Since(time, next.to_vec(), Bisection::default())),
             None if !last.is_empty() => Some(Self::Last(last.to_vec(), Backwards::default())),
             None if !next.is_empty() => Some(Self::Next(next.to_vec(), *seq)),
             None if has_seq => Some(Self::Seq(*seq)),

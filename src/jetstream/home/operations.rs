@@ -25,8 +25,8 @@ use crate::storage::log::{Durable, Message, Pending, StreamId, Urgency};
 use crate::storage::replication::{Birth, Members};
 use crate::storage::shared::{Deletion, Identity};
 use crate::storage::store::{
-    self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, StateQuery, Store,
-    Values,
+    self, Backwards, Barrier, Bisection, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search,
+    StateQuery, Store, Values,
 };
 use crate::storage::stream::{self, Admitted, BatchRefused, Inbound, Purge, Purged, RefusalReason, Refused, State};
 
@@ -210,8 +210,8 @@ forward! {
     fn first_match(of: StreamId, filter: &[u8], from: &mut u64) -> Search => reader();
     fn last_match(of: StreamId, filter: &[u8], upto: &mut u64) -> Search => reader();
     fn newest_match(of: StreamId, filter: &[u8], search: &mut Backwards) -> Search => reader();
-    fn first_since(of: StreamId, time: Time) -> Option<u64> => reader();
-    fn search_since(of: StreamId, time: Time) -> Option<Result<u64, ReadError>> => reader();
+    fn first_since(of: StreamId, time: Time, known: &mut Bisection) -> Option<u64> => reader();
+    fn search_since(of: StreamId, time: Time, known: &mut Bisection) -> Option<Result<u64, ReadError>> => reader();
     fn reported_state(now: &Clock, of: StreamId, with_subjects: bool, query: &mut StateQuery) -> Result<Option<State>, NotFound>;
     fn is_current(of: StreamId, barrier: &mut Barrier) -> bool;
     fn has_acknowledged(of: StreamId, barrier: &mut Barrier) -> bool;

@@ -13,7 +13,7 @@ use crate::base::compact::First as _;
 use crate::shard::service::Outbox;
 use crate::storage::consumer::{self, OnReturn, Origin, RedeliveryOrder, RestartDeadline, Sharing, Terms};
 use crate::storage::log::{Pending, SpaceClass, StreamId};
-use crate::storage::store::{ConsumerKey, Store};
+use crate::storage::store::{Bisection, ConsumerKey, Store};
 use crate::streaming::protocol::errors;
 use crate::streaming::protocol::pb::{StartPosition, SubscriptionRequest, SubscriptionResponse};
 use crate::streaming::records::{GroupRecord, MemberRecord};
@@ -34,6 +34,7 @@ pub(super) struct StartSearch {
     reply: Box<[u8]>,
     /// The first message not older than this.
     time: Time,
+    bisection: Bisection,
 }
 
 impl StartSearch {
@@ -151,7 +152,8 @@ impl Home {
         match start_of(context.store, stream, &request, context.now) {
             Start::At(origin) => self.create_group(context, channel, what, &request, reply, origin),
             Start::Since(time) => {
-                self.searches.push(StartSearch { channel, stream, what, request, reply: reply.into(), time });
+                let (reply, bisection) = (reply.into(), Bisection::default());
+                self.searches.push(StartSearch { channel, stream, what, request, reply, time, bisection });
                 self.search_on(context);
             }
         }
@@ -160,8 +162,8 @@ impl Home {
 
     /// Goes on with what has been waiting for reads.
     pub(super) fn search_on(&mut self, context: &mut HomeContext<'_>) {
-        for search in std::mem::take(&mut self.searches) {
-            match context.store.reader().first_since(search.stream, search.time) {
+        for mut search in std::mem::take(&mut self.searches) {
+            match context.store.reader().first_since(search.stream, search.time, &mut search.bisection) {
                 Some(origin) => {
                     let StartSearch { channel, what, request, reply, .. } = search;
                     // Members of a group that came meanwhile have made it.

@@ -12,7 +12,7 @@ use crate::jetstream::api::requests::ResetRequest;
 use crate::jetstream::home::requests::{Request, Served};
 use crate::jetstream::home::{Context, Requester, Task};
 use crate::storage::log::Pending;
-use crate::storage::store::ConsumerKey;
+use crate::storage::store::{Bisection, ConsumerKey};
 use crate::wire::headers::header_value;
 
 /// A reset that is asked for, or done and not answered yet.
@@ -24,6 +24,8 @@ pub(in crate::jetstream::home) struct Reset {
     seq: u64,
     /// The answer names the identity of the stream.
     names_identity: bool,
+    /// Of the search for its start time.
+    bisection: Bisection,
     /// It is done; the answer waits for this.
     done: Option<Pending>,
 }
@@ -42,7 +44,8 @@ impl ConsumerHandler<'_> {
         let ResetRequest { seq } = document::read(raw.passed.payload, false).map_err(ApiError::json)?;
         let (requester, names_identity) =
             (raw.requester(), header_value(raw.passed.headers, IDENTITY_HEADER).is_some());
-        self.go_on_resetting(context, Box::new(Reset { requester, key, seq, names_identity, done: None }));
+        let reset = Reset { requester, key, seq, names_identity, bisection: Bisection::default(), done: None };
+        self.go_on_resetting(context, Box::new(reset));
         Ok(())
     }
 
@@ -57,7 +60,8 @@ impl ConsumerHandler<'_> {
                 DeliverPolicy::All => None,
                 DeliverPolicy::ByStartSequence => (reset.seq < config.opt_start_seq).then_some("below start seq"),
                 DeliverPolicy::ByStartTime => {
-                    match context.store.first_since(key.stream, config.opt_start_time.0.unwrap_or(0)) {
+                    let time = config.opt_start_time.0.unwrap_or(0);
+                    match context.store.first_since(key.stream, time, &mut reset.bisection) {
                         Some(first) => (reset.seq < first).then_some("below start time"),
                         None => return self.agenda.tasks.push(Task::Reset(reset)),
                     }

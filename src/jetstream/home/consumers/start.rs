@@ -7,7 +7,7 @@ use crate::jetstream::api::config::consumer::{ConsumerConfig, DeliverPolicy};
 use crate::jetstream::home::StoreView;
 use crate::storage::consumer::Origin;
 use crate::storage::log::StreamId;
-use crate::storage::store::{Backwards, Barrier, ReadError, Search};
+use crate::storage::store::{Backwards, Barrier, Bisection, ReadError, Search};
 use crate::storage::stream::{Scanned, SubjectScan};
 
 /// How far that has been found out.
@@ -19,6 +19,7 @@ pub(in crate::jetstream::home) struct StartSearch {
     /// Filters whose last message is known, and the search for that of the next.
     filters_done: usize,
     backwards: Backwards,
+    bisection: Bisection,
     scan: SubjectScan,
     found: RoaringTreemap,
 }
@@ -40,7 +41,9 @@ impl StartSearch {
             DeliverPolicy::All => Origin::at(first),
             DeliverPolicy::New => Origin::at(store.draft(of)?.last_seq() + 1),
             DeliverPolicy::ByStartSequence => Origin::at(config.opt_start_seq.max(first)),
-            DeliverPolicy::ByStartTime => Origin::at(store.first_since(of, config.opt_start_time.0.unwrap_or(0))?),
+            DeliverPolicy::ByStartTime => {
+                Origin::at(store.first_since(of, config.opt_start_time.0.unwrap_or(0), &mut self.bisection)?)
+            }
             // What is new comes, too, if the last message has been removed.
             DeliverPolicy::Last if config.filters().next().is_none() => Origin::at(stream.last_seq().max(first)),
             DeliverPolicy::Last => {

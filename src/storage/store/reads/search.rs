@@ -37,6 +37,27 @@ pub(crate) struct Backwards {
     upto: Option<u64>,
 }
 
+/// What a look for a time has read. The cache may not keep those messages until the next call.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Bisection {
+    older_upto: u64,
+    not_older_from: Option<u64>,
+}
+
+impl Bisection {
+    fn is_older(&self, seq: u64) -> Option<bool> {
+        (seq <= self.older_upto).then_some(true).or(self.not_older_from.filter(|from| *from <= seq).map(|_| false))
+    }
+
+    fn note(&mut self, seq: u64, is_older: bool) {
+        if is_older {
+            self.older_upto = seq;
+        } else {
+            self.not_older_from = Some(seq);
+        }
+    }
+}
+
 impl Reader<'_> {
     /// The last message whose subject `filter` matches. If that is replaced while older blocks are read, its successor
     /// is found.
@@ -59,13 +80,18 @@ impl Reader<'_> {
     }
 
     /// As [`Reader::search_since`], for those who wait until the device works again.
-    pub(crate) fn first_since(&mut self, of: StreamId, time: Time) -> Option<u64> {
-        self.search_since(of, time)?.ok()
+    pub(crate) fn first_since(&mut self, of: StreamId, time: Time, known: &mut Bisection) -> Option<u64> {
+        self.search_since(of, time, known)?.ok()
     }
 
     /// The first message that is not older than `time` (or is damaged, and may not be), or the number that the next one
     /// will get. `None` if something has to be read first: ask again after the next turn.
-    pub(crate) fn search_since(&mut self, of: StreamId, time: Time) -> Option<Result<u64, ReadError>> {
+    pub(crate) fn search_since(
+        &mut self,
+        of: StreamId,
+        time: Time,
+        known: &mut Bisection,
+    ) -> Option<Result<u64, ReadError>> {
         let Some(StreamSlot { stream, draft, .. }) = self.streams.slot(of) else { return Some(Ok(1)) };
         let (mut low, mut high) = match stream.locate_time(time) {
             Lookup::Found { seq, .. } => return Some(Ok(seq)),
@@ -80,19 +106,22 @@ impl Reader<'_> {
         while low < high {
             let middle = low + (high - low) / 2;
             // A number without a message tells nothing: the next message does.
-            let (mut from, mut candidate, mut stored) = (middle, None, None);
-            while stored.is_none()
+            let (mut from, mut candidate, mut is_older) = (middle, None, None);
+            while is_older.is_none()
                 && let Some(Lookup::Found { seq, .. }) = self.streams.stream(of).map(|stream| stream.next(from))
                 && seq < high
             {
                 candidate.get_or_insert(seq);
-                match self.get(of, seq, |message| stored = Some(message.time)) {
-                    Ok(Got::Later) => return None,
-                    Ok(Got::Unreadable(error @ ReadError::Device(_))) => return Some(Err(error)),
-                    _ => from = seq + 1,
+                if known.is_older(seq).is_none() {
+                    match self.get(of, seq, |message| known.note(seq, message.time < time)) {
+                        Ok(Got::Later) => return None,
+                        Ok(Got::Unreadable(error @ ReadError::Device(_))) => return Some(Err(error)),
+                        _ => {}
+                    }
                 }
+                (from, is_older) = (seq + 1, known.is_older(seq));
             }
-            if stored.is_some_and(|stored| stored < time) {
+            if is_older == Some(true) {
                 low = from;
             } else {
                 (first, high) = (candidate.unwrap_or(first), middle);
