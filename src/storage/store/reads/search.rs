@@ -146,7 +146,7 @@ impl Reader<'_> {
     }
 
     fn find_match(&mut self, of: StreamId, filter: &[u8], cursor: &mut u64, direction: Direction) -> Search {
-        let meter = WorkMeter::start();
+        let (meter, mut has_read) = (WorkMeter::start(), false);
         for _ in (0..BLOCKS).take_while(|_| !meter.is_step_done()) {
             let Some(stream) = self.streams.stream(of) else { return Search::Nothing };
             let lookup = match direction {
@@ -159,7 +159,7 @@ impl Reader<'_> {
                 Lookup::Read(block) => match self.match_by_index(of, &block, filter, cursor, direction) {
                     Indexed::Known(found) => found.map(Search::Found),
                     Indexed::Wait => Some(Search::Later),
-                    Indexed::Unknown => self.match_in(of, &block, filter, cursor, direction),
+                    Indexed::Unknown => self.match_in(of, &block, filter, cursor, direction, &mut has_read),
                 },
             };
             if let Some(found) = found {
@@ -200,7 +200,7 @@ impl Reader<'_> {
     }
 
     /// `None` if nothing in the block matches. `cursor` moves with each run, since the cache may not keep a whole block
-    /// until the next call.
+    /// until the next call. `has_read` tells whether this call of the search has had a run.
     fn match_in(
         &mut self,
         of: StreamId,
@@ -208,6 +208,7 @@ impl Reader<'_> {
         filter: &[u8],
         cursor: &mut u64,
         direction: Direction,
+        has_read: &mut bool,
     ) -> Option<Search> {
         let (is_forward, mut near) = (direction == Direction::Forward, None);
         let (mut from, mut upto) = (block.from, block.upto);
@@ -217,12 +218,14 @@ impl Reader<'_> {
         {
             *cursor = seq;
             // Most searches end in their first run, and the archive is slow to bring more.
-            let pattern = if block.position.is_none() && near.is_none() { Pattern::Point } else { Pattern::InOrder };
+            let goes_on = block.position.is_some() || is_forward && (*has_read || self.cache.run(of, seq).is_some());
+            let pattern = if goes_on { Pattern::InOrder } else { Pattern::Point };
             let run = match self.fetch_as(pattern, of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
                 Fetched::Run(run) => run,
                 Fetched::Wait(failure) => return Some(failure.map_or(Search::Later, Search::Failed)),
                 Fetched::Lost(_) => return Some(Search::Failed(ReadError::Damaged(seq))),
             };
+            *has_read = true;
             let stream = self.streams.stream(of)?;
             let messages = (run.index_of(from)..run.index_of(upto + 1))
                 .filter_map(|index| run.get(index))
