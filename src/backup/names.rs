@@ -113,6 +113,11 @@ impl Folder {
         format!("{self}/anchor")
     }
 
+    /// Likewise: see [`super::referral`].
+    pub(super) fn referral(&self) -> String {
+        format!("{self}/referral")
+    }
+
     pub(super) fn point(&self, name: PointName) -> String {
         let rank = if name.rank == name.time { String::new() } else { format!("-{}", name.rank) };
         format!("{self}/{POINTS}/{:019}-{}{rank}{}", name.time, name.parent, name.kind.suffix())

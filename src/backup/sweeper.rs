@@ -18,7 +18,7 @@ use super::confirmation::SKEW_NS;
 use super::export::{self, Deletions, Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::writer::Context;
-use super::{Error, Result, now};
+use super::{Error, Result, now, referral};
 use crate::base::clock::Time;
 
 /// After a change. The second finds a stream that no round has seen, and whose first point was under way when it was deleted.
@@ -143,18 +143,27 @@ impl Sweeper {
         let expired = Vec::from_iter(self.expired(cutoff).take(DELETIONS_MAX).cloned());
         let each = async |folder| -> Result<_> {
             // A restored volume may have brought it back for a while, under another meta leader.
-            let last = last_name(&context.archive, &folder).await?;
-            let mark = mark(context, &folder, last, PointKind::Deleted, meta_lead).await?;
-            if mark.time <= cutoff {
-                delete(&context.archive, &folder, mark).await?;
+            let mark = mark_deleted(context, &folder, meta_lead).await?;
+            if mark.time > cutoff {
+                return Ok((folder, Some(mark)));
             }
-            Ok((folder, mark))
+            if let Some(first) = referral::read(&context.archive, &folder).await? {
+                // The single server may still run, and needs a mark of its own to object to.
+                let of_first = mark_deleted(context, &first, meta_lead).await?;
+                if of_first.time > cutoff {
+                    let postponed = put_mark(context, &folder, Some(mark), PointKind::Deleted, mark.rank).await?;
+                    return Ok((folder, Some(postponed)));
+                }
+                delete(&context.archive, &first, of_first).await?;
+            }
+            delete(&context.archive, &folder, mark).await?;
+            Ok((folder, None))
         };
         let (mut outcomes, mut failure) = (stream::iter(expired).map(each).buffer_unordered(REQUESTS_MAX), None);
         while let Some(outcome) = outcomes.next().await {
             match outcome {
-                Ok((folder, mark)) if mark.time <= cutoff => _ = self.gone.remove(&folder),
-                Ok((folder, mark)) => _ = self.gone.insert(folder, mark),
+                Ok((folder, None)) => _ = self.gone.remove(&folder),
+                Ok((folder, Some(mark))) => _ = self.gone.insert(folder, mark),
                 Err(error) => failure = Some(error),
             }
         }
@@ -218,17 +227,29 @@ async fn mark(
     kind: PointKind,
     meta_lead: Option<(Place, u64)>,
 ) -> Result<PointName> {
-    let archive = &context.archive;
-    let time = now();
     // A meta leader that has been replaced does not know the latest streams.
     let rank = match meta_lead {
         Some((place, term)) => ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await?,
-        None => time,
+        None => now(),
     };
-    if let Some(mark) = last.filter(|name| name.kind == kind) {
-        return Ok(mark);
+    match last.filter(|name| name.kind == kind) {
+        Some(mark) => Ok(mark),
+        None => put_mark(context, folder, last, kind, rank + 2 * SKEW_NS).await,
     }
-    let mark = PointName::after(last, time, rank + 2 * SKEW_NS, kind);
+}
+
+async fn mark_deleted(context: &Context, folder: &Folder, meta_lead: Option<(Place, u64)>) -> Result<PointName> {
+    mark(context, folder, last_name(&context.archive, folder).await?, PointKind::Deleted, meta_lead).await
+}
+
+async fn put_mark(
+    Context { archive, .. }: &Context,
+    folder: &Folder,
+    last: Option<PointName>,
+    kind: PointKind,
+    rank: Time,
+) -> Result<PointName> {
+    let mark = PointName::after(last, now(), rank, kind);
     archive.create_folder(folder).await?;
     archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
     Ok(mark)
@@ -240,6 +261,7 @@ async fn delete(archive: &Archive, folder: &Folder, mark: PointName) -> Result<(
     archive.delete(&Vec::from_iter(points.map(|name| folder.point(name)))).await?;
     archive.delete_unfinished(folder, Duration::ZERO).await;
     let objects = archive.data_names(folder).await?;
-    archive.delete(&Vec::from_iter(objects.into_iter().map(|name| folder.data(name)).chain([folder.anchor()]))).await?;
+    let paths = objects.into_iter().map(|name| folder.data(name)).chain([folder.anchor(), folder.referral()]);
+    archive.delete(&Vec::from_iter(paths)).await?;
     archive.delete(&[folder.point(mark)]).await
 }

@@ -599,6 +599,28 @@ fn a_new_replica_copies_only_the_local_part_and_can_lead() {
 }
 
 #[test]
+fn the_objects_of_a_stream_that_has_joined_a_cluster_expire_after_its_deletion() {
+    let (archive, mut cluster) = (Archive::directory(), Cluster::stopped(&[1; 3]));
+    (0..3).for_each(|number| cluster.settings(number).top += &block(&archive, "400ms"));
+    cluster.settings(0).cluster = None;
+    cluster.restart(0);
+    let mut caller = cluster.caller(0);
+    for name in ["S", "DELETED"] {
+        caller.expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name}));
+        (1..=30).for_each(|seq| assert_eq!(caller.store(name, &payload(seq)), seq));
+    }
+    let count = |name| super::files_below(archive.dir.path()).iter().filter(|path| path.ends_with(name)).count();
+    wait_until("both have objects", TIMEOUT, || cluster[0].get_json("/jsz")["storage"].as_u64() <= Some(3 * KEPT));
+
+    cluster.settings(0).cluster = Some(String::new());
+    (0..3).for_each(|number| cluster.restart(number));
+    wait_until("the cluster refers to them", ELECTION, || count("referral") == 2);
+    cluster.caller(0).expect("STREAM.DELETE.DELETED", &Value::Null);
+    wait_until("one has expired", TIMEOUT, || [count("anchor"), count("referral")] == [1, 1]);
+    assert_eq!(cluster.caller(0).expect("STREAM.MSG.GET.S", &json!({"seq": 1}))["message"]["seq"], 1);
+}
+
+#[test]
 fn followers_with_another_archive_or_none_warn_before_they_have_to_lead() {
     let blocks = [Archive::directory(), Archive::directory()].map(|archive| (block(&archive, "1h"), archive));
     let cluster = Cluster::start_with(&[1; 3], |number, settings| {
