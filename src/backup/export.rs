@@ -40,7 +40,8 @@ pub(crate) type Answer<T> = oneshot::Sender<Result<T>>;
 pub(crate) enum Task {
     /// For the first shard, with the version of [`Existing::Listed`] that is known.
     Sources(Option<Version>, Answer<Vec<SourceState>>),
-    Deletions(oneshot::Sender<Deletions>),
+    /// Those that the stores of the shard have recorded. `None` if the operator has accepted all that they have lost.
+    Deletions(oneshot::Sender<Option<Vec<Deletion>>>),
     /// Has it notified once, when a replica of the shard loses its leader. Its stream may be served here next.
     Watch(Arc<Notify>),
     /// The next page of a shard's streams, behind that place.
@@ -67,14 +68,6 @@ pub(crate) enum Task {
     /// Appends the next of the held messages with these numbers to those that are given.
     Read(Place, Hold, RangeInclusive<u64>, Messages, Answer<Slice>),
     Tier(TierTask),
-}
-
-/// What stores know of the streams that they lack.
-#[derive(Debug, Default)]
-pub(crate) struct Deletions {
-    pub(crate) recorded: HashSet<Deletion>,
-    /// The operator has accepted the losses that were known by then. It is the end of time after a start that has accepted all.
-    pub(crate) accepted_until: Option<Time>,
 }
 
 /// Where a stream is.
@@ -188,14 +181,13 @@ pub(crate) enum Rest {
 }
 
 /// [`Task::Deletions`] of all shards.
-pub(super) async fn deletions(shards: &dyn Shards) -> Result<Deletions> {
-    let mut all = Deletions::default();
+pub(super) async fn deletions(shards: &dyn Shards) -> Result<Option<HashSet<Deletion>>> {
+    let mut all = HashSet::new();
     for shard in 0..shards.count() {
-        let Deletions { recorded, accepted_until } = send(shards, shard, Task::Deletions).await?;
-        all.recorded.extend(recorded);
-        all.accepted_until = all.accepted_until.max(accepted_until);
+        let Some(recorded) = send(shards, shard, Task::Deletions).await? else { return Ok(None) };
+        all.extend(recorded);
     }
-    Ok(all)
+    Ok(Some(all))
 }
 
 pub(super) async fn ask<T>(shards: &dyn Shards, shard: usize, task: impl FnOnce(Answer<T>) -> Task) -> Result<T> {

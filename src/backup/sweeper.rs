@@ -15,7 +15,7 @@ use futures_util::{StreamExt as _, stream};
 use super::archive::Archive;
 use super::catalog::REQUESTS_MAX;
 use super::confirmation::SKEW_NS;
-use super::export::{self, Deletions, Place, Task, ask};
+use super::export::{self, Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::writer::Context;
 use super::{Error, Result, now, referral};
@@ -108,15 +108,12 @@ impl Sweeper {
         let due = self.suspects.iter().filter(|(_, suspect)| suspect.due <= listed_at);
         let due = Vec::from_iter(due.map(|(folder, suspect)| (folder.clone(), suspect.was_seen)));
         let needs_records = meta_lead.is_none() && due.iter().any(|(_, was_seen)| !was_seen);
-        let known = if needs_records { export::deletions(&*context.shards).await? } else { Deletions::default() };
+        let recorded = if needs_records { export::deletions(&*context.shards).await? } else { None };
         let each = async |(folder, was_seen): (Folder, bool)| -> Result<_> {
             let last = last_name(archive, &folder).await?;
-            let lost_at = last.filter(|name| name.kind == PointKind::Lost).map_or(Time::MAX, |mark| mark.time);
-            let is_deleted = meta_lead.is_some()
-                || was_seen
+            let is_deleted = was_seen
                 || last.is_some_and(|name| name.kind == PointKind::Deleted)
-                || known.recorded.contains(&folder.deletion())
-                || Some(lost_at) <= known.accepted_until
+                || recorded.as_ref().is_none_or(|all| all.contains(&folder.deletion()))
                 || has_nothing_to_keep(archive, &folder, last).await?;
             let kind = if is_deleted { PointKind::Deleted } else { PointKind::Lost };
             let mark = mark(context, &folder, last, kind, meta_lead).await?;

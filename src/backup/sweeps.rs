@@ -116,7 +116,7 @@ impl Sweeps {
             && let Some(folders) = first_and_more(lost)
         {
             tracing::warn!(
-                "{}: the store lacks streams that it has not deleted, so the archive keeps {folders}; restore what you need, then start once with --accept_loss",
+                "{}: the store lacks streams that it has not deleted, so the archive keeps {folders}; restore what you need, then run with --accept_loss until they count as deleted",
                 shared.duty.name()
             );
         }

@@ -573,10 +573,7 @@ fn streams_that_a_store_has_lost_do_not_count_as_deleted() {
         wait_until("the deleted one has expired", TIMEOUT, || archive.list().len() == 1);
         assert_eq!(archive.restored("").api.messages("S"), 3);
 
-        // The start that accepts it need not reach the archive.
-        origin.config.rewrite("jetstream { store_dir: store }\nleat { accept_loss: true }");
-        origin.restart();
-        origin.config.rewrite(&Origin::text(&archive, ""));
+        origin.config.rewrite(&Origin::text(&archive, "").replace("leat {", "leat { accept_loss: true,"));
         origin.restart();
         back_up(&origin.server);
         assert_eq!(archive.list()[0]["deleted"], true);

@@ -12,8 +12,8 @@ use super::losses::Losses;
 use super::tiers::Tiers;
 use crate::backup::Error;
 use crate::backup::export::{
-    AnchorQuery, Answer, Capture, Deletions, Existing, Listed, Messages, Place, Rest, SLICE_BYTES, Slice, SourceState,
-    Task, Version,
+    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Place, Rest, SLICE_BYTES, Slice, SourceState, Task,
+    Version,
 };
 use crate::backup::names::{Protocol, Source};
 use crate::base::clock::{Clock, Time};
@@ -106,8 +106,7 @@ impl Exports {
             Task::Sources(known, answer) => _ = answer.send(Ok(services.sources(known))),
             Task::Deletions(answer) => {
                 let recorded = services.logs.iter().flat_map(|log| Deletion::all_in(&log.store));
-                let accepted_until = services.losses.iter().filter_map(Losses::accepted_until).max();
-                let _ = answer.send(Deletions { recorded: recorded.collect(), accepted_until });
+                let _ = answer.send((!services.losses.iter().any(Losses::are_accepted)).then(|| recorded.collect()));
             }
             Task::Watch(watcher) => self.watcher = Some((watcher, leaders_lost(services.logs))),
             Task::List(after, answer) => {

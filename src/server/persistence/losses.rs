@@ -32,10 +32,9 @@ pub(crate) struct Losses {
     open: Vec<Loss>,
     /// What later starts may go on missing.
     accepted: Vec<Extent>,
-    /// The last start that has accepted all, also what has left no trace here; and whether that is this one.
-    accepted_at: Option<Time>,
+    /// This start has accepted all, also what has left no trace.
     #[serde(skip)]
-    accepts: bool,
+    are_accepted: bool,
     #[serde(skip)]
     remade: Remade,
 }
@@ -196,9 +195,7 @@ impl Losses {
                 losses.open.push(loss);
             }
         }
-        // A clock that was ahead must not accept later losses.
-        losses.accepted_at = accepts.then_some(found.now).or(losses.accepted_at.filter(|time| *time <= found.now));
-        losses.accepts = accepts;
+        losses.are_accepted = accepts;
         let log = found.directory.display();
         for of in losses.affected(store) {
             tracing::error!("{label}: {log} lacks files that {} needs or may need", stream_name(store, of));
@@ -227,9 +224,8 @@ impl Losses {
         self.open.iter().flat_map(|loss| loss.affected(store)).chain(self.remade.streams.iter().copied()).collect()
     }
 
-    /// See [`Deletions::accepted_until`](crate::backup::export::Deletions::accepted_until).
-    pub(super) fn accepted_until(&self) -> Option<Time> {
-        self.accepts.then_some(Time::MAX).or(self.accepted_at)
+    pub(super) fn are_accepted(&self) -> bool {
+        self.are_accepted
     }
 
     /// What a health check says, if anything.
