@@ -103,6 +103,10 @@ impl Folder {
         self.name.starts_with(&name_hash(account, stream))
     }
 
+    pub(super) fn is_namesake_of(&self, other: &Self) -> bool {
+        self.name.split('-').next() == other.name.split('-').next()
+    }
+
     /// What a store records when it deletes its stream.
     pub(super) fn deletion(&self) -> Deletion {
         Deletion::of(&self.name)

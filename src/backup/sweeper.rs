@@ -99,7 +99,7 @@ impl Sweeper {
             context.archive.delete(&[folder.point(*mark)]).await?;
             self.gone.remove(&folder.clone());
         }
-        self.delete_expired(context, inventory.meta_lead).await.and(marked)
+        self.delete_expired(context, inventory).await.and(marked)
     }
 
     /// One that fails holds up no other.
@@ -135,23 +135,21 @@ impl Sweeper {
         failure.map_or(Ok(()), Err)
     }
 
-    async fn delete_expired(&mut self, context: &Context, meta_lead: Option<(Place, u64)>) -> Result<()> {
+    async fn delete_expired(&mut self, context: &Context, inventory: &Inventory) -> Result<()> {
         let cutoff = now() - context.retention_ns;
         let expired = Vec::from_iter(self.expired(cutoff).take(DELETIONS_MAX).cloned());
         let each = async |folder| -> Result<_> {
             // A restored volume may have brought it back for a while, under another meta leader.
-            let mark = mark_deleted(context, &folder, meta_lead).await?;
+            let mark = mark_deleted(context, &folder, inventory.meta_lead).await?;
             if mark.time > cutoff {
                 return Ok((folder, Some(mark)));
             }
-            if let Some(first) = referral::read(&context.archive, &folder).await? {
-                // The single server may still run, and needs a mark of its own to object to.
-                let of_first = mark_deleted(context, &first, meta_lead).await?;
-                if of_first.time > cutoff {
-                    let postponed = put_mark(context, &folder, Some(mark), PointKind::Deleted, mark.rank).await?;
-                    return Ok((folder, Some(postponed)));
-                }
-                delete(&context.archive, &first, of_first).await?;
+            if let Some(first) = referral::read(&context.archive, &folder).await?
+                && !delete_referred(context, inventory, &first, cutoff).await?
+            {
+                let postponed = put_mark(context, &folder, Some(mark), PointKind::Deleted, mark.rank).await?;
+                context.archive.delete(&[folder.point(mark)]).await?;
+                return Ok((folder, Some(postponed)));
             }
             delete(&context.archive, &folder, mark).await?;
             Ok((folder, None))
@@ -250,6 +248,22 @@ async fn put_mark(
     archive.create_folder(folder).await?;
     archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
     Ok(mark)
+}
+
+/// Takes the next step with the folder that an expired one [refers](referral) to. Returns whether it is deleted.
+async fn delete_referred(context: &Context, inventory: &Inventory, first: &Folder, cutoff: Time) -> Result<bool> {
+    // A restored volume has its stream join again under another number. Only a tier of its own shows that a namesake is another stream.
+    if let Some(namesake) = inventory.existing.iter().find(|folder| folder.is_namesake_of(first))
+        && !context.archive.has(&namesake.anchor()).await?
+    {
+        return Ok(false);
+    }
+    // The single server may still run, and needs a mark in that folder to object to.
+    let mark = mark_deleted(context, first, inventory.meta_lead).await?;
+    if mark.time <= cutoff {
+        delete(&context.archive, first, mark).await?;
+    }
+    Ok(mark.time <= cutoff)
 }
 
 /// No point is ever without its objects, and the mark goes last.
