@@ -40,7 +40,6 @@ pub(crate) mod export;
 pub(crate) mod names;
 mod object;
 pub(crate) mod point;
-mod referral;
 pub(crate) mod rewind;
 mod scheduler;
 mod sweeper;

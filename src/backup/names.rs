@@ -103,10 +103,6 @@ impl Folder {
         self.name.starts_with(&name_hash(account, stream))
     }
 
-    pub(super) fn is_namesake_of(&self, other: &Self) -> bool {
-        self.name.split('-').next() == other.name.split('-').next()
-    }
-
     /// What a store records when it deletes its stream.
     pub(super) fn deletion(&self) -> Deletion {
         Deletion::of(&self.name)
@@ -115,11 +111,6 @@ impl Folder {
     /// Only one of tiering has that.
     pub(super) fn anchor(&self) -> String {
         format!("{self}/anchor")
-    }
-
-    /// Likewise: see [`super::referral`].
-    pub(super) fn referral(&self) -> String {
-        format!("{self}/referral")
     }
 
     pub(super) fn point(&self, name: PointName) -> String {

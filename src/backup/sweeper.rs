@@ -18,7 +18,7 @@ use super::confirmation::SKEW_NS;
 use super::export::{self, Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::writer::Context;
-use super::{Error, Result, now, referral};
+use super::{Error, Result, now};
 use crate::base::clock::Time;
 
 /// After a change. The second finds a stream that no round has seen, and whose first point was under way when it was deleted.
@@ -99,7 +99,7 @@ impl Sweeper {
             context.archive.delete(&[folder.point(*mark)]).await?;
             self.gone.remove(&folder.clone());
         }
-        self.delete_expired(context, inventory).await.and(marked)
+        self.delete_expired(context, inventory.meta_lead).await.and(marked)
     }
 
     /// One that fails holds up no other.
@@ -135,30 +135,23 @@ impl Sweeper {
         failure.map_or(Ok(()), Err)
     }
 
-    async fn delete_expired(&mut self, context: &Context, inventory: &Inventory) -> Result<()> {
+    async fn delete_expired(&mut self, context: &Context, meta_lead: Option<(Place, u64)>) -> Result<()> {
         let cutoff = now() - context.retention_ns;
         let expired = Vec::from_iter(self.expired(cutoff).take(DELETIONS_MAX).cloned());
         let each = async |folder| -> Result<_> {
             // A restored volume may have brought it back for a while, under another meta leader.
-            let mark = mark_deleted(context, &folder, inventory.meta_lead).await?;
-            if mark.time > cutoff {
-                return Ok((folder, Some(mark)));
+            let last = last_name(&context.archive, &folder).await?;
+            let mark = mark(context, &folder, last, PointKind::Deleted, meta_lead).await?;
+            if mark.time <= cutoff {
+                delete(&context.archive, &folder, mark).await?;
             }
-            if let Some(first) = referral::read(&context.archive, &folder).await?
-                && !delete_referred(context, inventory, &first, cutoff).await?
-            {
-                let postponed = put_mark(context, &folder, Some(mark), PointKind::Deleted, mark.rank).await?;
-                context.archive.delete(&[folder.point(mark)]).await?;
-                return Ok((folder, Some(postponed)));
-            }
-            delete(&context.archive, &folder, mark).await?;
-            Ok((folder, None))
+            Ok((folder, mark))
         };
         let (mut outcomes, mut failure) = (stream::iter(expired).map(each).buffer_unordered(REQUESTS_MAX), None);
         while let Some(outcome) = outcomes.next().await {
             match outcome {
-                Ok((folder, None)) => _ = self.gone.remove(&folder),
-                Ok((folder, Some(mark))) => _ = self.gone.insert(folder, mark),
+                Ok((folder, mark)) if mark.time <= cutoff => _ = self.gone.remove(&folder),
+                Ok((folder, mark)) => _ = self.gone.insert(folder, mark),
                 Err(error) => failure = Some(error),
             }
         }
@@ -222,48 +215,20 @@ async fn mark(
     kind: PointKind,
     meta_lead: Option<(Place, u64)>,
 ) -> Result<PointName> {
+    let archive = &context.archive;
+    let time = now();
     // A meta leader that has been replaced does not know the latest streams.
     let rank = match meta_lead {
         Some((place, term)) => ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await?,
-        None => now(),
+        None => time,
     };
-    match last.filter(|name| name.kind == kind) {
-        Some(mark) => Ok(mark),
-        None => put_mark(context, folder, last, kind, rank + 2 * SKEW_NS).await,
+    if let Some(mark) = last.filter(|name| name.kind == kind) {
+        return Ok(mark);
     }
-}
-
-async fn mark_deleted(context: &Context, folder: &Folder, meta_lead: Option<(Place, u64)>) -> Result<PointName> {
-    mark(context, folder, last_name(&context.archive, folder).await?, PointKind::Deleted, meta_lead).await
-}
-
-async fn put_mark(
-    Context { archive, .. }: &Context,
-    folder: &Folder,
-    last: Option<PointName>,
-    kind: PointKind,
-    rank: Time,
-) -> Result<PointName> {
-    let mark = PointName::after(last, now(), rank, kind);
+    let mark = PointName::after(last, time, rank + 2 * SKEW_NS, kind);
     archive.create_folder(folder).await?;
     archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
     Ok(mark)
-}
-
-/// Takes the next step with the folder that an expired one [refers](referral) to. Returns whether it is deleted.
-async fn delete_referred(context: &Context, inventory: &Inventory, first: &Folder, cutoff: Time) -> Result<bool> {
-    // A restored volume has its stream join again under another number. Only a tier of its own shows that a namesake is another stream.
-    if let Some(namesake) = inventory.existing.iter().find(|folder| folder.is_namesake_of(first))
-        && !context.archive.has(&namesake.anchor()).await?
-    {
-        return Ok(false);
-    }
-    // The single server may still run, and needs a mark in that folder to object to.
-    let mark = mark_deleted(context, first, inventory.meta_lead).await?;
-    if mark.time <= cutoff {
-        delete(&context.archive, first, mark).await?;
-    }
-    Ok(mark.time <= cutoff)
 }
 
 /// No point is ever without its objects, and the mark goes last.
@@ -272,7 +237,6 @@ async fn delete(archive: &Archive, folder: &Folder, mark: PointName) -> Result<(
     archive.delete(&Vec::from_iter(points.map(|name| folder.point(name)))).await?;
     archive.delete_unfinished(folder, Duration::ZERO).await;
     let objects = archive.data_names(folder).await?;
-    let paths = objects.into_iter().map(|name| folder.data(name)).chain([folder.anchor(), folder.referral()]);
-    archive.delete(&Vec::from_iter(paths)).await?;
+    archive.delete(&Vec::from_iter(objects.into_iter().map(|name| folder.data(name)).chain([folder.anchor()]))).await?;
     archive.delete(&[folder.point(mark)]).await
 }

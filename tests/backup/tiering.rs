@@ -1,6 +1,5 @@
 //! Streams whose oldest messages are in an archive.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
@@ -597,65 +596,6 @@ fn a_new_replica_copies_only_the_local_part_and_can_lead() {
         info.is_some_and(|info| info["state"] == expected)
     });
     assert_delivers(&mut JsApi::new(cluster[2].requester()), "S", &json!({}), (1..=500).filter(|seq| *seq != 10));
-}
-
-#[test]
-fn the_objects_of_a_stream_that_has_joined_a_cluster_expire_after_its_deletion() {
-    let (archive, mut cluster) = (Archive::directory(), Cluster::stopped(&[1; 3]));
-    (0..3).for_each(|number| cluster.settings(number).top += &block(&archive, "400ms"));
-    cluster.settings(0).cluster = None;
-    cluster.restart(0);
-    let mut caller = cluster.caller(0);
-    for name in ["S", "DELETED"] {
-        caller.expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name}));
-        (1..=30).for_each(|seq| assert_eq!(caller.store(name, &payload(seq)), seq));
-    }
-    let count = |name| super::files_below(archive.dir.path()).iter().filter(|path| path.ends_with(name)).count();
-    wait_until("both have objects", TIMEOUT, || cluster[0].get_json("/jsz")["storage"].as_u64() <= Some(3 * KEPT));
-
-    cluster.settings(0).cluster = Some(String::new());
-    (0..3).for_each(|number| cluster.restart(number));
-    wait_until("the cluster refers to them", ELECTION, || count("referral") == 2);
-    cluster.caller(0).expect("STREAM.DELETE.DELETED", &Value::Null);
-    wait_until("one has expired", TIMEOUT, || [count("anchor"), count("referral")] == [1, 1]);
-    assert_eq!(cluster.caller(0).expect("STREAM.MSG.GET.S", &json!({"seq": 1}))["message"]["seq"], 1);
-}
-
-#[test]
-fn a_stream_that_has_joined_a_cluster_twice_keeps_its_objects_while_its_server_is_down() {
-    let (archive, mut cluster) = (Archive::directory(), Cluster::stopped(&[1; 3]));
-    (0..3).for_each(|number| cluster.settings(number).top += &block(&archive, "1h"));
-    cluster.settings(0).cluster = None;
-    cluster.restart(0);
-    let mut caller = cluster.caller(0);
-    caller.expect("STREAM.CREATE.S", &json!({"name": "S"}));
-    (1..=30).for_each(|seq| assert_eq!(caller.store("S", &payload(seq)), seq));
-    await_archived(&cluster[0]);
-    let single = cluster.snapshot(0);
-    let ending =
-        |end| super::files_below(archive.dir.path()).into_iter().filter(move |it| it.to_string_lossy().ends_with(end));
-
-    cluster.settings(0).cluster = Some(String::new());
-    (0..3).for_each(|number| cluster.restart(number));
-    wait_until("the cluster refers to it", ELECTION, || ending("referral").count() == 1);
-    cluster.caller(0).expect("STREAM.DELETE.S", &Value::Null);
-    cluster.restore(0, &single);
-    cluster.restart(0);
-    wait_until("it has joined again", ELECTION, || ending("referral").count() == 2);
-    cluster.kill(0);
-    for number in [1, 2] {
-        let top = &mut cluster.settings(number).top;
-        *top = top.replace("retention: 1h", "retention: 200ms");
-        cluster.reload(number);
-    }
-    let mut marks = BTreeSet::new();
-    wait_until("the first number has expired several times", ELECTION, || {
-        marks.extend(ending(".deleted"));
-        marks.len() > 4
-    });
-    cluster.restart(0);
-    cluster.await_healthy();
-    assert_eq!(cluster.caller(0).expect("STREAM.MSG.GET.S", &json!({"seq": 1}))["message"]["seq"], 1);
 }
 
 #[test]

@@ -10,9 +10,9 @@ use super::TierTask;
 use super::objects::Vault;
 use crate::backup::archive::{ATTEMPT_TIMEOUT, Archive};
 use crate::backup::export::{Place, Task, ask};
-use crate::backup::names::{Folder, PointKind, PointName};
+use crate::backup::names::{PointKind, PointName};
 use crate::backup::writer::Context;
-use crate::backup::{Error, Result, now, object, referral};
+use crate::backup::{Error, Result, now, object};
 use crate::storage::log::format::varint::{Reader, put};
 
 /// How often within a retention.
@@ -22,12 +22,8 @@ pub(super) fn round_ns(context: &Context) -> i64 {
     context.retention_ns / ROUNDS
 }
 
-/// Returns whether somebody else was about to delete what is needed. `present` is the folder that the stream would begin with today.
-pub(super) async fn collect(
-    context: &Context,
-    (shard, place): (usize, Place),
-    present: Option<Folder>,
-) -> Result<bool> {
+/// Returns whether somebody else was about to delete what is needed.
+pub(super) async fn collect(context: &Context, (shard, place): (usize, Place)) -> Result<bool> {
     let &Context { ref archive, ref shards, retention_ns, .. } = context;
     let objects = ask(&**shards, shard, |answer| Task::Tier(TierTask::Objects(place, answer))).await?;
     let (vault, mut has_objected, mut marked) = (Vault::of(&objects.folder)?, false, HashSet::new());
@@ -68,9 +64,6 @@ pub(super) async fn collect(
         archive.put_sealed(&path, object::seal(&path, &content, Some(&vault.key))?).await?;
     }
     archive.delete_unfinished(&vault.folder, ATTEMPT_TIMEOUT).await;
-    if let Some(present) = present.filter(|present| present.source != vault.folder.source) {
-        referral::write(archive, &present, &vault.folder).await?;
-    }
     Ok(has_objected)
 }
 

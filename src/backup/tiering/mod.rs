@@ -5,7 +5,6 @@
 //! tiers-jetstream-ID/  tiers-streaming-ID/   a source, as in a backup. Both may share an archive, and share no object
 //!   NAME-ID/                                 one stream. It keeps its first folder, whatever becomes of its source
 //!     data/REVISION-RANDOM                   messages: see `objects`
-//!     referral                               names that first folder, in the one of a later source: see `super::referral`
 //!     points/TIME-0                          names the objects that were garbage at that time: see `garbage`
 //!     points/TIME-0-RANK.deleted             empty: the stream was gone at that time
 //!     points/TIME-0-RANK.lost                the same without a deletion
@@ -76,8 +75,6 @@ pub(crate) struct Led {
     pub(crate) keep: Keep,
     /// A policy names it, and its configuration does not allow that.
     pub(crate) is_left_out: bool,
-    /// Only then is it known to its source by its identity.
-    pub(crate) is_served: bool,
     pub(crate) is_due: bool,
     pub(crate) archived_bytes: u64,
 }

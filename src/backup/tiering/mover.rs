@@ -145,7 +145,7 @@ impl Mover<'_> {
                 let (page, more) = ask(shards, shard, task).await?;
                 for surveyed in page {
                     let folder = first_folder(sources.iter().map(|state| &state.source), &surveyed);
-                    here.extend(surveyed.folder.as_deref().and_then(Folder::of_tier).into_iter().chain(folder.clone()));
+                    here.extend(surveyed.folder.as_deref().and_then(Folder::of_tier).or_else(|| folder.clone()));
                     all.push((shard, surveyed, folder));
                 }
                 next = more.map(Some);
@@ -169,12 +169,7 @@ impl Mover<'_> {
             left_out
                 .extend((led.is_left_out && known.as_ref().is_none_or(|it| !it.led.is_left_out)).then(|| name.clone()));
             let mut tracked = match known {
-                Some(known) => {
-                    // It may need a referral now.
-                    let is_same = (&known.folder, known.led.is_served) == (&folder, led.is_served);
-                    let collects_at = if is_same { known.collects_at } else { now };
-                    Tracked { folder, has_objects, led, collects_at, ..known }
-                }
+                Some(known) => Tracked { folder, has_objects, led, ..known },
                 None => Tracked {
                     name,
                     folder,
@@ -207,14 +202,13 @@ impl Mover<'_> {
         let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
         let (context, keep) = (self.context.clone(), tracked.led.keep);
         let first = tracked.folder.clone().map(|folder| (folder, self.witness.clone()));
-        let present = tracked.folder.clone().filter(|_| tracked.led.is_served);
         tracked.steps += 1;
         let is_even = tracked.steps.is_multiple_of(2);
         // Garbage that cannot be collected must not keep messages from moving.
         let collects = tracked.has_objects && tracked.collects_at <= Instant::now() && (is_even || !tracked.led.is_due);
         let prefers_successor = tracked.steps.is_multiple_of(3);
         self.steps.spawn_local(async move {
-            let collect = async { Ok(Done::Garbage { has_objected: garbage::collect(&context, key, present).await? }) };
+            let collect = async { Ok(Done::Garbage { has_objected: garbage::collect(&context, key).await? }) };
             (key, if collects { collect.await } else { write(&context, key, first, keep, prefers_successor).await })
         });
     }

@@ -152,9 +152,7 @@ fn survey(
     pause_ns: i64,
     place @ Place { log, of, .. }: Place,
 ) -> Option<Surveyed> {
-    let identified = services.identify(place);
-    let is_served = identified.as_ref().is_some_and(|(.., revision)| revision.is_some());
-    let identity = identified.map(|(protocol, identity, _)| (protocol, identity));
+    let identity = services.identify(place).map(|(protocol, identity, _)| (protocol, identity));
     let (named, suits) = match &identity {
         Some((Protocol::Streaming, identity)) => (policies.keep_of_channel(&identity.name), true),
         Some((Protocol::JetStream, identity)) => {
@@ -171,7 +169,6 @@ fn survey(
     let led = tiering.decides(of).then(|| Led {
         keep,
         is_left_out: keep != named,
-        is_served,
         is_due: tiering.is_due(services.now, of, keep, pause_ns),
         archived_bytes: archived_bytes.unwrap_or(0),
     });
