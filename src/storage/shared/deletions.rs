@@ -5,13 +5,13 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Identity;
+use super::{Identity, LocalValue};
 use crate::base::clock::Clock;
 use crate::storage::log::{StreamId, Urgency};
 use crate::storage::store::Store;
 
-/// The key by which the set is found. Its value is the next slot of a ring; both have two bytes.
-const NEXT_SLOT: &[u8] = b"deleted streams";
+/// The next slot of a ring, in two bytes. The slots are in the same set.
+const NEXT_SLOT: LocalValue = LocalValue(b"deleted streams");
 /// What the key of a slot begins with.
 const SLOT: u8 = b'#';
 const SLOTS: u16 = 4096;
@@ -30,20 +30,17 @@ impl Deletion {
         if store.stream(of).is_none_or(|stream| stream.config().is_memory()) {
             return;
         }
-        let set = set_in(store).unwrap_or_else(|| store.create_set());
-        let slot = store.value(set, NEXT_SLOT).and_then(|it| it.try_into().ok()).map_or(0, u16::from_be_bytes) % SLOTS;
+        let set = NEXT_SLOT.set_in(store).unwrap_or_else(|| store.create_set());
+        let slot =
+            store.value(set, NEXT_SLOT.0).and_then(|it| it.try_into().ok()).map_or(0, u16::from_be_bytes) % SLOTS;
         let ([high, low], Self(digest)) = (slot.to_be_bytes(), Self::of(&super::label(account, name, *id)));
-        for (key, value) in [(NEXT_SLOT, &(slot + 1).to_be_bytes()[..]), (&[SLOT, high, low], &digest)] {
+        for (key, value) in [(NEXT_SLOT.0, &(slot + 1).to_be_bytes()[..]), (&[SLOT, high, low], &digest)] {
             store.put(now, set, key, value, Urgency::RideAlong).expect("sets are never deleted");
         }
     }
 
     pub(crate) fn all_in(store: &Store) -> impl Iterator<Item = Self> {
-        let slots = set_in(store).into_iter().flat_map(|set| store.values_under(set, [SLOT]));
+        let slots = NEXT_SLOT.set_in(store).into_iter().flat_map(|set| store.values_under(set, [SLOT]));
         slots.filter_map(|(_, digest)| digest.try_into().ok().map(Self))
     }
-}
-
-fn set_in(store: &Store) -> Option<StreamId> {
-    store.sets().find(|set| store.value(*set, NEXT_SLOT).is_some())
 }

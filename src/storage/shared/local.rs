@@ -23,7 +23,7 @@ impl LocalValue {
         }
     }
 
-    fn set_in(&self, store: &Store) -> Option<StreamId> {
+    pub(super) fn set_in(&self, store: &Store) -> Option<StreamId> {
         store.sets().find(|set| store.value(*set, self.0).is_some())
     }
 }
