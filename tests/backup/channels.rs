@@ -6,6 +6,7 @@ use super::{Archive, Origin, SYSTEM, back_up, try_back_up};
 use crate::cluster::nodes::{Kind, Node, await_mesh};
 use crate::streaming::stan::{Stan, await_pending, sequences, streaming, streaming_on_files, texts};
 use crate::streaming::wire::Start;
+use crate::support::TIMEOUT;
 use crate::support::cluster::Snapshot;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
@@ -91,6 +92,9 @@ fn a_channel_that_is_deleted_while_no_backup_runs_counts_as_deleted() {
     config.rewrite("streaming { store_limits { max_inactivity: 100ms } }");
     origin.restart_same_port();
     origin.await_stderr("has been deleted");
+    // That line comes before the flush.
+    origin.signal(libc::SIGTERM);
+    origin.wait_exit(TIMEOUT).expect("it should end");
     config.rewrite(&with_backup);
     origin.restart_same_port();
     back_up(&origin);

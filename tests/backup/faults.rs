@@ -577,6 +577,14 @@ fn streams_that_a_store_has_lost_do_not_count_as_deleted() {
         origin.restart();
         back_up(&origin.server);
         assert_eq!(archive.list()[0]["deleted"], true);
+
+        origin.create("UNSEEN", &json!({}));
+        back_up(&origin.server);
+        origin.api.expect("STREAM.DELETE.UNSEEN", &Value::Null);
+        origin.config.rewrite(&Origin::text(&archive, ""));
+        origin.restart();
+        back_up(&origin.server);
+        assert_eq!(archive.list()[1]["deleted"], true);
     }
 }
 
@@ -588,8 +596,10 @@ fn streams_that_end_while_no_backup_runs_count_as_deleted() {
     origin.config.reload(&origin.server, &format!("jetstream {{ store_dir: store }}\n{SYSTEM}"));
     origin.api.expect("STREAM.DELETE.S", &Value::Null);
     origin.server.kill();
-    // The second start has the record from a checkpoint.
     origin.restart();
+    // A clean stop writes a checkpoint, from which the next start has the record.
+    origin.server.signal(libc::SIGTERM);
+    origin.server.wait_exit(TIMEOUT).expect("it should end");
     origin.config.rewrite(&Origin::text(&archive, ""));
     origin.restart();
     back_up(&origin.server);
