@@ -40,8 +40,8 @@ pub(crate) type Answer<T> = oneshot::Sender<Result<T>>;
 pub(crate) enum Task {
     /// For the first shard, with the version of [`Existing::Listed`] that is known.
     Sources(Option<Version>, Answer<Vec<SourceState>>),
-    /// Those that the stores of the shard have recorded. `None` if the operator has accepted all that they have lost.
-    Deletions(oneshot::Sender<Option<Vec<Deletion>>>),
+    /// Those that a meta group on the shard has recorded, or else its stores.
+    Deletions(Option<Place>, Answer<Vec<Deletion>>),
     /// Has it notified once, when a replica of the shard loses its leader. Its stream may be served here next.
     Watch(Arc<Notify>),
     /// The next page of a shard's streams, behind that place.
@@ -180,14 +180,13 @@ pub(crate) enum Rest {
     },
 }
 
-/// [`Task::Deletions`] of all shards.
-pub(super) async fn deletions(shards: &dyn Shards) -> Result<Option<HashSet<Deletion>>> {
+/// [`Task::Deletions`] of a meta group, or else of all shards.
+pub(super) async fn deletions(shards: &dyn Shards, meta: Option<Place>) -> Result<HashSet<Deletion>> {
     let mut all = HashSet::new();
-    for shard in 0..shards.count() {
-        let Some(recorded) = send(shards, shard, Task::Deletions).await? else { return Ok(None) };
-        all.extend(recorded);
+    for shard in 0..if meta.is_some() { 1 } else { shards.count() } {
+        all.extend(ask(shards, shard, |answer| Task::Deletions(meta, answer)).await?);
     }
-    Ok(Some(all))
+    Ok(all)
 }
 
 pub(super) async fn ask<T>(shards: &dyn Shards, shard: usize, task: impl FnOnce(Answer<T>) -> Task) -> Result<T> {

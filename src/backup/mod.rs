@@ -52,6 +52,7 @@ mod writer;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+pub(crate) use self::sweeper::forget_lost;
 pub(crate) use self::thread::{Archivers, Duty, Report, Settings, Status};
 use crate::base::clock::Time;
 

@@ -68,16 +68,25 @@ impl Source {
     }
 
     /// `None` for what else may be in an archive.
-    pub(super) fn parse(name: &str) -> Option<Self> {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
         let (protocol, id) = name.split_once('-')?;
         let protocol = [Protocol::JetStream, Protocol::Streaming].into_iter().find(|it| it.name() == protocol)?;
         HEXLOWER.decode(id.as_bytes()).ok().map(|id| Self::new(protocol, &id))
+    }
+
+    /// The same for its backup and its tiers.
+    pub(super) fn name(&self) -> String {
+        format!("{}-{}", self.protocol.name(), self.id)
+    }
+
+    pub(super) fn of_tiers(&self) -> Self {
+        Self { is_of_tiers: true, ..self.clone() }
     }
 }
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}-{}", if self.is_of_tiers { TIERS } else { "" }, self.protocol.name(), self.id)
+        write!(f, "{}{}", if self.is_of_tiers { TIERS } else { "" }, self.name())
     }
 }
 
@@ -96,7 +105,7 @@ impl Folder {
     /// The reverse of its text, for one of tiering.
     pub(super) fn of_tier(path: &str) -> Option<Self> {
         let (source, name) = path.strip_prefix(TIERS)?.split_once('/')?;
-        Self::parse(&Source { is_of_tiers: true, ..Source::parse(source)? }, name)
+        Self::parse(&Source::parse(source)?.of_tiers(), name)
     }
 
     pub(super) fn is_of(&self, account: &str, stream: &str) -> bool {

@@ -1,16 +1,16 @@
 //! Marks the folders of streams that are gone, and deletes them after the retention. The server that knows all streams of a source does
 //! that.
 //!
-//! A stream is *deleted* if a cluster no longer lists it, which is a decision of its majority; if it has gone between two listings; if
-//! the store has [recorded](crate::storage::shared::Deletion) that; or if it was in memory. Any other is *lost*: its folder stays until it
-//! is back, or the operator accepts the loss.
+//! A stream is *deleted* if it has gone between two listings; if its store or its cluster has [recorded](crate::storage::shared::Deletion)
+//! that; or if it was in the memory of a single server. Any other is *lost*: its folder stays until it is back, or the operator has it
+//! [forgotten](forget_lost).
 
 use std::collections::{BTreeMap, HashSet};
 use std::iter::repeat;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::archive::Archive;
 use super::catalog::REQUESTS_MAX;
@@ -46,6 +46,8 @@ pub(super) struct Sweeper {
     round_at: Option<Instant>,
     existed: Rc<HashSet<Folder>>,
     listings_due: u8,
+    /// The next listing makes suspects of the lost streams again.
+    reviews_lost: bool,
     suspects: BTreeMap<Folder, Suspect>,
     /// With their marks.
     gone: BTreeMap<Folder, PointName>,
@@ -83,13 +85,14 @@ impl Sweeper {
         deleted.filter(move |(_, mark)| mark.time <= cutoff).map(|(folder, _)| folder)
     }
 
-    /// Makes no request unless the existing streams have lately been replaced, or a folder expires.
+    /// Makes no request unless the existing streams have lately been replaced, a folder expires, or a stream is lost.
     pub(super) async fn run(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
         let existing = &inventory.existing;
         if inventory.is_audit {
-            self.listings_due = LISTINGS;
+            (self.listings_due, self.reviews_lost) = (LISTINGS, true);
         }
         if self.round_at < Some(inventory.round_at) {
+            self.look_at_one_lost(&context.archive).await?;
             self.find_suspects(context, source, inventory).await?;
         }
         self.suspects.retain(|folder, _| !existing.contains(folder));
@@ -102,19 +105,29 @@ impl Sweeper {
         self.delete_expired(context, inventory.meta_lead).await.and(marked)
     }
 
+    /// The operator forgets all at once, so one tells of the others.
+    async fn look_at_one_lost(&mut self, archive: &Archive) -> Result<()> {
+        if let Some(folder) = fastrand::choice(Vec::from_iter(self.lost()))
+            && last_name(archive, folder).await? != Some(self.gone[folder])
+        {
+            (self.listings_due, self.reviews_lost) = (self.listings_due.max(1), true);
+        }
+        Ok(())
+    }
+
     /// One that fails holds up no other.
     async fn mark_suspects(&mut self, context: &Context, inventory: &Inventory) -> Result<()> {
         let (archive, &Inventory { listed_at, meta_lead, .. }) = (&context.archive, inventory);
         let due = self.suspects.iter().filter(|(_, suspect)| suspect.due <= listed_at);
         let due = Vec::from_iter(due.map(|(folder, suspect)| (folder.clone(), suspect.was_seen)));
-        let needs_records = meta_lead.is_none() && due.iter().any(|(_, was_seen)| !was_seen);
-        let recorded = if needs_records { export::deletions(&*context.shards).await? } else { None };
+        let (meta, needs_records) = (meta_lead.map(|(place, _)| place), due.iter().any(|(_, was_seen)| !was_seen));
+        let recorded = if needs_records { export::deletions(&*context.shards, meta).await? } else { HashSet::new() };
         let each = async |(folder, was_seen): (Folder, bool)| -> Result<_> {
             let last = last_name(archive, &folder).await?;
             let is_deleted = was_seen
                 || last.is_some_and(|name| name.kind == PointKind::Deleted)
-                || recorded.as_ref().is_none_or(|all| all.contains(&folder.deletion()))
-                || has_nothing_to_keep(archive, &folder, last).await?;
+                || recorded.contains(&folder.deletion())
+                || has_nothing_to_keep(archive, &folder, last, meta.is_some()).await?;
             let kind = if is_deleted { PointKind::Deleted } else { PointKind::Lost };
             let mark = mark(context, &folder, last, kind, meta_lead).await?;
             if is_deleted && !was_seen && Some(mark) != last {
@@ -177,7 +190,9 @@ impl Sweeper {
             // The first point of a backup may still be under way. Most streams have no tier.
             let deleted = self.existed.iter().filter(|folder| !source.is_of_tiers || folders.contains(folder));
             let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
-            let is_settled = |it| existing.contains(it) || self.gone.contains_key(it);
+            let reviews_lost = std::mem::take(&mut self.reviews_lost);
+            let is_final = |mark: &PointName| mark.kind == PointKind::Deleted || !reviews_lost;
+            let is_settled = |it| existing.contains(it) || self.gone.get(it).is_some_and(is_final);
             for (folder, due) in all.filter(|(folder, _)| !is_settled(*folder)) {
                 let suspect = Suspect { due, covered: self.round_at, was_seen: self.existed.contains(folder) };
                 self.suspects.entry(folder.clone()).or_insert(suspect);
@@ -189,16 +204,40 @@ impl Sweeper {
     }
 }
 
+/// Lets the lost streams of a source count as deleted, in its backup and in its tiers. Returns how many folders those are.
+pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<usize> {
+    let mut folders = archive.folders(source).await?;
+    folders.extend(archive.folders(&source.of_tiers()).await?);
+    if folders.is_empty() {
+        return Err(Error::Missing(format!("the source {source}")));
+    }
+    let each = async |folder: Folder| -> Result<_> {
+        let Some(lost) = last_name(archive, &folder).await?.filter(|name| name.kind == PointKind::Lost) else {
+            return Ok(0);
+        };
+        // With the same rank it is overruled if the stream has just come back, and has written a point.
+        let mark = PointName { time: now().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
+        archive.put_sealed(&folder.point(mark), []).await.map(|()| 1)
+    };
+    let counts = stream::iter(folders).map(each).buffer_unordered(REQUESTS_MAX);
+    counts.try_fold(0, async |sum, count| Ok(sum + count)).await
+}
+
 async fn last_name(archive: &Archive, folder: &Folder) -> Result<Option<PointName>> {
     Ok(prevailing(&archive.points(folder).await?).pop())
 }
 
-/// Whether the backup of a stream ends with no point, or with one of a stream in memory.
-async fn has_nothing_to_keep(archive: &Archive, folder: &Folder, last: Option<PointName>) -> Result<bool> {
+/// Whether the backup of a stream ends with no point, or with one of a stream that a restart ends.
+async fn has_nothing_to_keep(
+    archive: &Archive,
+    folder: &Folder,
+    last: Option<PointName>,
+    is_clustered: bool,
+) -> Result<bool> {
     match last {
         _ if folder.source.is_of_tiers => Ok(false),
         None => Ok(true),
-        Some(name) if name.kind.is_mark() => Ok(false),
+        Some(name) if name.kind.is_mark() || is_clustered => Ok(false),
         Some(name) => match archive.point(folder, name).await {
             Ok((point, _)) => Ok(point.is_memory),
             Err(error @ Error::Failed(_)) => Err(error),

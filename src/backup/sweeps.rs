@@ -116,8 +116,9 @@ impl Sweeps {
             && let Some(folders) = first_and_more(lost)
         {
             tracing::warn!(
-                "{}: the store lacks streams that it has not deleted, so the archive keeps {folders}; restore what you need, then run with --accept_loss until they count as deleted",
-                shared.duty.name()
+                "{}: streams are gone that nobody has deleted, so the archive keeps {folders}; restore what you need, then run `leat backup forget ARCHIVE --source {}`",
+                shared.duty.name(),
+                source.name()
             );
         }
         (swept.covered, swept.has_expired, swept.sweeper) = (sweeper.covered(), has_expired, Some(sweeper));

@@ -96,6 +96,28 @@ fn a_stream_counts_as_deleted_when_it_is_and_not_while_its_server_is_away() {
 }
 
 #[test]
+fn a_stream_that_is_deleted_while_no_backup_runs_counts_as_deleted_under_the_next_meta_leader() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(""));
+    for (name, storage) in [("FILE", "file"), ("MEMORY", "memory")] {
+        cluster.caller(0).expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name, "storage": storage}));
+    }
+    back_up(&cluster[0]);
+    let (leader, with_backup) = (cluster.await_meta_leader(), cluster.settings(0).top.clone());
+    cluster.settings(leader).top = with_backup.replace(&archive.block(""), "");
+    cluster.reload(leader);
+    for name in ["FILE", "MEMORY"] {
+        cluster.caller(0).expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
+    }
+    cluster.kill(leader);
+    let next = cluster.await_meta_leader();
+    wait_until("both are marked", ELECTION, || {
+        try_back_up(&cluster[next], &[]);
+        archive.list().iter().all(|stream| stream["deleted"] == true)
+    });
+}
+
+#[test]
 fn a_restore_begins_again_when_another_server_has_ended_with_its_data() {
     let archive = Archive::directory();
     let mut cluster = Cluster::start_with(&[1; 3], |number, settings| {

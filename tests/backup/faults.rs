@@ -576,15 +576,11 @@ fn streams_that_a_store_has_lost_do_not_count_as_deleted() {
         origin.config.rewrite(&Origin::text(&archive, "").replace("leat {", "leat { accept_loss: true,"));
         origin.restart();
         back_up(&origin.server);
+        assert_eq!(archive.list()[0]["lost"], true);
+        assert!(archive.forget().contains("1 folder of lost streams"));
         assert_eq!(archive.list()[0]["deleted"], true);
-
-        origin.create("UNSEEN", &json!({}));
         back_up(&origin.server);
-        origin.api.expect("STREAM.DELETE.UNSEEN", &Value::Null);
-        origin.config.rewrite(&Origin::text(&archive, ""));
-        origin.restart();
-        back_up(&origin.server);
-        assert_eq!(archive.list()[1]["deleted"], true);
+        assert_eq!(Metrics::of(&origin.server, "").sum("leat_backup_left_out_streams", ""), 0);
     }
 }
 

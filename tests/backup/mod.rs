@@ -82,6 +82,11 @@ impl Archive {
         listed.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect()
     }
 
+    /// For the source of the first stream.
+    fn forget(&self) -> String {
+        self.run(&format!("backup forget --source {}", self.list()[0]["source"].as_str().expect("a name")), 0)
+    }
+
     /// A new server with what a restore into its store has made of these arguments.
     fn restored(&self, arguments: &str) -> Origin {
         let store = TempDir::new_in(self.dir.path()).expect("a temporary directory").keep();

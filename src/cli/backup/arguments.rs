@@ -7,6 +7,7 @@ use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand, value_parser};
 
 use crate::backup::catalog::Choice;
+use crate::backup::names::Source;
 use crate::base::clock::Time;
 use crate::cli::remote::login::Login;
 use crate::cli::store::help_or_refusal;
@@ -28,7 +29,7 @@ Exit codes:
   1  something is damaged, refused or away; it can be run again
   2  the arguments make no sense";
 
-/// Has servers write their backup now, and lists and verifies an archive (see leat manual backup)
+/// Has servers write their backup now, lists and verifies an archive, and gives up lost streams (see leat manual backup)
 #[derive(Clone, Debug, PartialEq, Eq, Parser)]
 #[command(name = BACKUP, bin_name = BACKUP, no_binary_name = true, disable_help_subcommand = true, after_help = NOTES)]
 pub(crate) struct Arguments {
@@ -64,6 +65,15 @@ pub(super) enum Action {
         place: Place,
         #[command(flatten)]
         selection: Selection,
+    },
+    /// Let the lost streams of a cluster or store count as deleted, so that their backups and tiers expire after the retention
+    #[command(after_help = NOTES)]
+    Forget {
+        /// That cluster or store, as its log and leat backup list name it
+        #[arg(long, value_name = "NAME", value_parser = source)]
+        source: Source,
+        #[command(flatten)]
+        place: Place,
     },
 }
 
@@ -129,7 +139,7 @@ pub(in crate::cli) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<
     match Arguments::try_parse_from(args) {
         Ok(arguments) => Ok(Command::Backup(Box::new(arguments))),
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            Err(CliError::usage("now, list or verify? (see leat backup --help)"))
+            Err(CliError::usage("now, list, verify or forget? (see leat backup --help)"))
         }
         Err(error) => help_or_refusal(&error),
     }
@@ -154,6 +164,10 @@ impl Selection {
         let Self { account, stream: name, at, source: sources } = self.clone();
         Choice { sources, account, name, at }
     }
+}
+
+fn source(text: &str) -> Result<Source, &'static str> {
+    Source::parse(text).ok_or("expected jetstream-ID or streaming-ID")
 }
 
 fn time(text: &str) -> Result<Time, &'static str> {

@@ -1,4 +1,4 @@
-//! `leat backup` and `leat restore`. All but `backup now` read the archive themselves, and need no server that has written it.
+//! `leat backup` and `leat restore`. All but `backup now` go to the archive themselves, and need no server that has written it.
 
 mod arguments;
 mod channels;
@@ -49,6 +49,12 @@ pub(super) fn run(Arguments { action }: &Arguments) -> Result<(), String> {
             Action::Verify { place, selection } => {
                 let archive = place.open()?;
                 show::verify(&archive, &Catalog::read(&archive, &selection.choice()).await?).await
+            }
+            Action::Forget { source, place } => {
+                let folders = count(backup::forget_lost(&*place.open()?, source).await? as u64, "folder");
+                // It is done, whether or not anybody reads that.
+                let _ = writeln!(io::stdout(), "{source}: {folders} of lost streams will expire after the retention");
+                Ok(())
             }
         }
     });

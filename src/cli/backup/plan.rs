@@ -36,7 +36,6 @@ pub(super) fn choose<'a>(catalog: &'a Catalog, choice: &Choice) -> Result<(Vec<&
             }
         }
     }
-    // A stream that the restored volumes of a cluster lack counts as deleted too.
     if deleted > 0 {
         leave_out(&format!("{} (see leat backup list)", count(deleted as u64, "deleted stream")));
     }

@@ -24,7 +24,7 @@ use crate::jetstream::home::{Requester, post};
 use crate::shard::service::Outbox;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::GroupId;
-use crate::storage::shared::MetaWriter;
+use crate::storage::shared::{Identity, MetaWriter};
 use crate::storage::store::Store;
 
 /// Bytes that may wait for commits. Further requests are refused.
@@ -270,6 +270,8 @@ impl Session<'_, '_> {
             self.draft.confirmed.remove(&spare);
             self.record(spare, None);
         }
+        let stream = Identity { account: account.clone(), name: name.clone(), id: number };
+        self.draft.meta.record_deletion(self.context.now, self.context.log, &stream);
         self.delete_definitions(number);
         let absent = servers.iter().copied().filter(|id| !peers.is_online(*id)).collect();
         self.record(number, Some(StreamRecord::Tombstone { account, name, servers, absent, deleted_at: Some(now) }));

@@ -8,7 +8,6 @@ use std::task::Poll;
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::losses::Losses;
 use super::tiers::Tiers;
 use crate::backup::Error;
 use crate::backup::export::{
@@ -50,7 +49,6 @@ pub(super) struct Services<'a> {
     pub(super) now: &'a Clock,
     pub(super) instance: u64,
     pub(super) logs: &'a mut [SharedLog],
-    pub(super) losses: &'a [Losses],
     pub(super) jetstream: Option<&'a mut JetStream>,
     pub(super) streaming: Option<&'a Streaming>,
 }
@@ -104,9 +102,13 @@ impl Exports {
     pub(super) fn take(&mut self, services: &mut Services<'_>, task: Task) {
         match task {
             Task::Sources(known, answer) => _ = answer.send(Ok(services.sources(known))),
-            Task::Deletions(answer) => {
-                let recorded = services.logs.iter().flat_map(|log| Deletion::all_in(&log.store));
-                let _ = answer.send((!services.losses.iter().any(Losses::are_accepted)).then(|| recorded.collect()));
+            Task::Deletions(Some(meta), answer) if meta.instance != self.instance => _ = answer.send(Err(Error::Gone)),
+            Task::Deletions(Some(Place { log, of, .. }), answer) => {
+                let _ = answer.send(Ok(Deletion::all_in(&services.logs[log].store, Some(of)).collect()));
+            }
+            Task::Deletions(None, answer) => {
+                let recorded = services.logs.iter().flat_map(|log| Deletion::all_in(&log.store, None));
+                let _ = answer.send(Ok(recorded.collect()));
             }
             Task::Watch(watcher) => self.watcher = Some((watcher, leaders_lost(services.logs))),
             Task::List(after, answer) => {

@@ -32,9 +32,6 @@ pub(crate) struct Losses {
     open: Vec<Loss>,
     /// What later starts may go on missing.
     accepted: Vec<Extent>,
-    /// This start has accepted all, also what has left no trace.
-    #[serde(skip)]
-    are_accepted: bool,
     #[serde(skip)]
     remade: Remade,
 }
@@ -195,7 +192,6 @@ impl Losses {
                 losses.open.push(loss);
             }
         }
-        losses.are_accepted = accepts;
         let log = found.directory.display();
         for of in losses.affected(store) {
             tracing::error!("{label}: {log} lacks files that {} needs or may need", stream_name(store, of));
@@ -222,10 +218,6 @@ impl Losses {
 
     fn affected(&self, store: &Store) -> BTreeSet<StreamId> {
         self.open.iter().flat_map(|loss| loss.affected(store)).chain(self.remade.streams.iter().copied()).collect()
-    }
-
-    pub(super) fn are_accepted(&self) -> bool {
-        self.are_accepted
     }
 
     /// What a health check says, if anything.

@@ -177,14 +177,7 @@ impl Service for Persistence {
         let task = task.downcast().expect("only the backup sends these");
         if !self.stops {
             self.exports.take(
-                &mut Services {
-                    now,
-                    instance: self.exports.instance,
-                    logs: &mut self.logs,
-                    losses: &self.losses,
-                    jetstream,
-                    streaming,
-                },
+                &mut Services { now, instance: self.exports.instance, logs: &mut self.logs, jetstream, streaming },
                 *task,
             );
         }

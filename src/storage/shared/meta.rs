@@ -13,7 +13,7 @@
 
 use serde::Serialize;
 
-use super::SharedLog;
+use super::{Deletion, Identity, SharedLog};
 use crate::base::clock::{Clock, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
@@ -126,6 +126,11 @@ impl MetaWriter {
             None => log.store.unset(now, self.of, key, Urgency::Now),
         };
         pending.expect("a replica that leads has its values")
+    }
+
+    /// Comes right before the change that deletes a stream.
+    pub(crate) fn record_deletion(self, now: &Clock, log: &mut SharedLog, stream: &Identity) {
+        Deletion::record_in(now, &mut log.store, self.of, stream);
     }
 
     pub(crate) fn status(self, now: &Clock, log: &SharedLog) -> Option<Status> {

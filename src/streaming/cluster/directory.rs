@@ -1,4 +1,4 @@
-//! The values of the service group, beside the records of clients. They are JSON.
+//! The values of the service group, beside the records of clients and of [deletions](crate::storage::shared::Deletion). They are JSON.
 //!
 //! | Key | Value |
 //! |---|---|

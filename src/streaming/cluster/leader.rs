@@ -6,12 +6,12 @@ use super::directory::{self, CHANNEL, ChannelEntry, LAST_NUMBER, NODES, Nodes, O
 use super::links::Hello;
 use super::{ADD_NODE, Context, Notice, REMOVE_NODE, subject};
 use crate::auth::AccountNo;
-use crate::base::clock::Tick;
+use crate::base::clock::{Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{NODES_MAX, is_node_id};
 use crate::shard::service::Subscription;
 use crate::storage::log::{Pending, StreamId, Waiting};
-use crate::storage::shared::{MetaWriter, meta};
+use crate::storage::shared::{Identity, MetaWriter, meta};
 use crate::streaming::home::{is_inbox, respond};
 use crate::streaming::protocol::errors;
 
@@ -68,7 +68,7 @@ impl Leader {
             round: (fastrand::u32(..).into(), Tick::MIN, 0),
         };
         leader.put(context, LAST_NUMBER, &last_number);
-        entries.iter().filter(|entry| entry.is_unborn()).for_each(|entry| leader.remove(context, entry.number));
+        entries.iter().filter(|entry| entry.is_unborn()).for_each(|entry| leader.remove(context, entry.number, None));
         if is_first {
             for name in own {
                 if !leader.numbers.contains_key(&name.to_lowercase()) {
@@ -117,7 +117,7 @@ impl Leader {
         while let Some((number, _)) =
             self.unborn.first_entry().filter(|it| now - *it.get() >= BIRTH_NS).map(|it| it.remove_entry())
         {
-            self.remove(context, number);
+            self.remove(context, number, None);
         }
         while self.unborn.len() < UNBORN_MAX
             && let Some(name) = self.queue.pop_front().and_then(|lowercase| self.wanted.remove(&lowercase))
@@ -155,13 +155,16 @@ impl Leader {
         }
     }
 
-    pub(super) fn remove(&mut self, context: &mut Context<'_>, number: u64) {
+    /// `created` is as the channel has it, if that is known. One that was adopted is older than its entry.
+    pub(super) fn remove(&mut self, context: &mut Context<'_>, number: u64, created: Option<Time>) {
         let Some(entry) = self.entry(context, number) else { return };
         if !entry.is_unborn() {
             tracing::info!("STREAM: Channel {:?} has been deleted", entry.name);
         }
         self.numbers.remove(&entry.name.to_lowercase());
         self.unborn.remove(&number);
+        let (account, id) = (context.options.cluster_id.clone(), created.unwrap_or(entry.created) as u64);
+        self.meta.record_deletion(context.now, context.log, &Identity { account, name: entry.name, id });
         self.meta.put_bytes(context.now, context.log, &meta::key(CHANNEL, number), None);
     }
 

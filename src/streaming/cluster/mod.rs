@@ -39,7 +39,7 @@ pub(super) use self::node::StreamingNode;
 pub(super) use self::replicas::Replicas;
 use super::clients::FROM_SERVICE;
 use super::relay::RelayMessage;
-use crate::base::clock::{Clock, Steering};
+use crate::base::clock::{Clock, Steering, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::Options;
@@ -91,7 +91,7 @@ pub(super) enum Notice {
     /// To the node: a new channel is led here.
     Born { number: u64 },
     /// To the node: a channel has committed that it takes nothing more.
-    Closed { number: u64 },
+    Closed { number: u64, created: Option<Time> },
     /// To the node: a channel gives up its lead because of this node's disk.
     Unfit,
     /// To the node: it cannot lead a channel, which may have this leader.

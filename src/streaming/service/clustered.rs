@@ -299,7 +299,8 @@ impl Streaming {
                 if let ChannelChange::Deleted(of) = change
                     && let Some(entry) = replicas.entry(&env.logs[place], of)
                 {
-                    Notice::Closed { number: entry.number }.send(Some(NODE_SHARD), env.out);
+                    let created = env.logs[place].store.stream_meta(of).map(home::created_at);
+                    Notice::Closed { number: entry.number, created }.send(Some(NODE_SHARD), env.out);
                 }
             }
             let SharedLog { groups, store, .. } = &mut env.logs[place];
