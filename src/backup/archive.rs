@@ -165,6 +165,18 @@ impl Archive {
         Ok(())
     }
 
+    /// The object does not pass through this server, but for a directory without hard links.
+    pub(super) async fn copy(&self, from: String, to: String) -> Result<()> {
+        if self.directory.is_none() {
+            return self.request(&from, self.store.copy(&(*from).into(), &to.into())).await;
+        }
+        self.traffic.requests.fetch_add(1, Relaxed);
+        let copy = move |directory: &Directory| {
+            directory.copy(&from, &to).map_err(|error| io::Error::new(error.kind(), format!("{from}: {error}")))
+        };
+        self.in_directory(copy).await
+    }
+
     pub(super) async fn get_sealed(&self, path: &str) -> Result<Vec<u8>> {
         self.request(path, async { self.store.get(&path.into()).await?.bytes().await }).await.map(Vec::from)
     }

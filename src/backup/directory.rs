@@ -54,6 +54,17 @@ impl Directory {
         flush_directory(parent)
     }
 
+    /// Links to the object where the file system allows that.
+    pub(super) fn copy(&self, from: &str, to: &str) -> io::Result<()> {
+        let (original, copy) = (self.root.join(from), self.root.join(to));
+        let parent = copy.parent().expect("it is below the root");
+        create_one(parent, 0o777)?;
+        match fs::hard_link(&original, &copy) {
+            Ok(()) => flush_directory(parent),
+            Err(_) => self.write(to, &[fs::read(original)?]),
+        }
+    }
+
     /// Those are left by kills. One that stays does no harm.
     pub(super) fn delete_unfinished(&self, folder: &Folder, age: Duration) {
         let is_old = |file: &DirEntry| {

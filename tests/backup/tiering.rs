@@ -599,6 +599,114 @@ fn a_new_replica_copies_only_the_local_part_and_can_lead() {
 }
 
 #[test]
+fn a_stream_that_the_restored_volumes_of_a_cluster_lack_stays_in_the_archive_until_it_is_forgotten() {
+    let archive = Archive::directory();
+    let blocks = with_backup(&block(&archive, "200ms"), &archive).replace("\"100000h\"", "200ms");
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &blocks);
+    let snapshots = [0, 1, 2].map(|server| cluster.snapshot(server));
+    (0..3).for_each(|server| cluster.restart(server));
+    let mut caller = cluster.caller(0);
+    caller.expect("STREAM.CREATE.S", &json!({"name": "S", "num_replicas": 3}));
+    caller.expect("STREAM.CREATE.T", &json!({"name": "T", "storage": "memory"}));
+    (1..=30).for_each(|seq| assert_eq!(caller.store("S", &payload(seq)), seq));
+    await_archived(&cluster[0]);
+    back_up(&cluster[0]);
+
+    (0..3).for_each(|server| cluster.restore(server, &snapshots[server]));
+    (0..3).for_each(|server| cluster.restart(server));
+    let lost = || {
+        let leader = &cluster[cluster.await_meta_leader()];
+        ["leat_backup_left_out_streams", "leat_tiering_lost_streams"].map(|name| metric(leader, name))
+    };
+    wait_until("they are reported", ELECTION, || lost() == [2, 1]);
+    let (objects, mut caller) = (archive.objects("data"), cluster.caller(0));
+    caller.expect("STREAM.CREATE.LATER", &json!({"name": "LATER"}));
+    back_up(&cluster[0]);
+    caller.expect("STREAM.DELETE.LATER", &Value::Null);
+    wait_until("a deleted one has expired", TIMEOUT, || archive.list().len() == 2);
+    assert_eq!(archive.objects("data"), objects);
+    assert!(archive.run("backup verify", 0).contains("A > S: sound: 30 messages"));
+
+    archive.run("backup forget --source jetstream-00", 1);
+    assert!(archive.forget().contains("3 folders"));
+    wait_until("all have expired", TIMEOUT, || archive.objects("data").is_empty() && lost() == [0, 0]);
+}
+
+/// Its first server has run alone, and has tiered `S`. The snapshot is from then.
+fn cluster_to_be(archive: &Archive) -> (Cluster, Snapshot) {
+    let mut cluster = Cluster::stopped(&[1; 3]);
+    (0..3).for_each(|number| cluster.settings(number).top += &block(archive, "1h"));
+    cluster.settings(0).cluster = None;
+    cluster.restart(0);
+    let mut caller = cluster.caller(0);
+    caller.expect("STREAM.CREATE.S", &json!({"name": "S"}));
+    (1..=60).for_each(|seq| assert_eq!(caller.store("S", &payload(seq)), seq));
+    await_archived(&cluster[0]);
+    let snapshot = cluster.snapshot(0);
+    cluster.settings(0).cluster = Some(String::new());
+    (cluster, snapshot)
+}
+
+#[test]
+fn a_stream_that_has_joined_a_cluster_shares_no_object_with_the_former_volume_of_its_server() {
+    let (_process, bucket) = bucket::start();
+    for archive in [Archive::directory(), bucket] {
+        // MinIO has a folder for each object.
+        let count = || {
+            let paths = super::files_below(archive.dir.path());
+            let is_anchor = |path: &str| path.contains("tiers-") && path.contains("/anchor");
+            paths.iter().filter(|path| is_anchor(&path.to_string_lossy())).count()
+        };
+        let (mut cluster, alone) = cluster_to_be(&archive);
+        (0..3).for_each(|number| cluster.restart(number));
+        cluster.await_leader("S");
+        let mut caller = cluster.caller(0);
+        (61..=200).for_each(|seq| assert_eq!(caller.store("S", &payload(seq)), seq));
+        wait_until("they are copied", ELECTION, || cluster[0].stderr().contains("'A > S' has its objects in"));
+        let joined = [0, 1, 2].map(|server| cluster.snapshot(server));
+        assert_eq!(count(), 2);
+
+        let settings = cluster.settings(0);
+        (settings.cluster, settings.top) = (None, settings.top.replace("retention: 1h", "retention: 100ms"));
+        cluster.restore(0, &alone);
+        cluster.restart(0);
+        assert_delivers(&mut JsApi::new(cluster[0].requester()), "S", &json!({}), 1..=60);
+        cluster.caller(0).expect("STREAM.DELETE.S", &Value::Null);
+        wait_until("its folder has expired", TIMEOUT, || count() == 1);
+
+        cluster.settings(0).cluster = Some(String::new());
+        cluster.restore(0, &joined[0]);
+        for number in 0..3 {
+            let settings = cluster.settings(number);
+            settings.top = settings.top.replace("retention: 1h", "retention: 100ms");
+            cluster.restart(number);
+        }
+        cluster.await_leader("S");
+        assert_delivers(&mut JsApi::new(cluster[0].requester()), "S", &json!({}), 1..=200);
+        cluster.caller(0).expect("STREAM.DELETE.S", &Value::Null);
+        wait_until("that of the cluster has expired", TIMEOUT, || count() == 0);
+    }
+}
+
+#[test]
+fn a_stream_that_has_joined_a_cluster_keeps_its_folder_while_an_object_is_missing() {
+    let archive = Archive::directory();
+    let (mut cluster, _) = cluster_to_be(&archive);
+    let objects = archive.objects("data");
+    objects.iter().for_each(|path| fs::rename(path, path.with_extension("aside")).unwrap());
+    (0..3).for_each(|number| cluster.restart(number));
+    wait_until("health says so", ELECTION, || cluster[0].get("/healthz").body.contains("cannot be copied"));
+    assert_eq!(metric(&cluster[0], "leat_tiering_pending_streams"), 1);
+    objects.iter().for_each(|path| fs::rename(path.with_extension("aside"), path).unwrap());
+    cluster[0].await_stderr("'A > S' has its objects in");
+    fs::remove_dir_all(objects[0].ancestors().nth(3).unwrap()).unwrap();
+    cluster.caller(0).expect("STREAM.UPDATE.S", &json!({"name": "S", "num_replicas": 3}));
+    cluster.await_current("S");
+    cluster.make_leader("S", 1);
+    assert_delivers(&mut JsApi::new(cluster[1].requester()), "S", &json!({}), 1..=60);
+}
+
+#[test]
 fn followers_with_another_archive_or_none_warn_before_they_have_to_lead() {
     let blocks = [Archive::directory(), Archive::directory()].map(|archive| (block(&archive, "1h"), archive));
     let cluster = Cluster::start_with(&[1; 3], |number, settings| {

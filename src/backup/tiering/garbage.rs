@@ -10,7 +10,7 @@ use super::TierTask;
 use super::objects::Vault;
 use crate::backup::archive::{ATTEMPT_TIMEOUT, Archive};
 use crate::backup::export::{Place, Task, ask};
-use crate::backup::names::{PointKind, PointName};
+use crate::backup::names::{Folder, PointKind, PointName};
 use crate::backup::writer::Context;
 use crate::backup::{Error, Result, now, object};
 use crate::storage::log::format::varint::{Reader, put};
@@ -22,8 +22,8 @@ pub(super) fn round_ns(context: &Context) -> i64 {
     context.retention_ns / ROUNDS
 }
 
-/// Returns whether somebody else was about to delete what is needed.
-pub(super) async fn collect(context: &Context, (shard, place): (usize, Place)) -> Result<bool> {
+/// Returns whether somebody else was about to delete what is needed. No object is deleted outside of the `own` folder of the stream.
+pub(super) async fn collect(context: &Context, (shard, place): (usize, Place), own: Option<&Folder>) -> Result<bool> {
     let &Context { ref archive, ref shards, retention_ns, .. } = context;
     let objects = ask(&**shards, shard, |answer| Task::Tier(TierTask::Objects(place, answer))).await?;
     let (vault, mut has_objected, mut marked) = (Vault::of(&objects.folder)?, false, HashSet::new());
@@ -37,7 +37,7 @@ pub(super) async fn collect(context: &Context, (shard, place): (usize, Place)) -
     let stored = archive.data_names(&vault.folder).await?.into_iter();
     let stored = HashSet::<_>::from_iter(stored.map(|(revision, random)| (revision as u64, random)));
     // If damage has taken both records of a successor, the list has the objects before it, and the only copy passes for garbage.
-    let may_delete = objects.names.is_subset(&stored);
+    let may_delete = objects.names.is_subset(&stored) && own == Some(&vault.folder);
     for mark in &marks {
         match names_in(archive, &vault, *mark).await?.filter(|names| names.iter().all(is_garbage)) {
             Some(names) if mark.time > now() - retention_ns || !may_delete => {

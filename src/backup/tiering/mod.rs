@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! tiers-jetstream-ID/  tiers-streaming-ID/   a source, as in a backup. Both may share an archive, and share no object
-//!   NAME-ID/                                 one stream. It keeps its first folder, whatever becomes of its source
+//!   NAME-ID/                                 one stream. If it comes to another source, its objects are copied: see `relocation`
 //!     data/REVISION-RANDOM                   messages: see `objects`
 //!     points/TIME-0                          names the objects that were garbage at that time: see `garbage`
 //!     points/TIME-0-RANK.deleted             empty: the stream was gone at that time
@@ -15,6 +15,7 @@ mod garbage;
 mod mover;
 mod objects;
 mod reads;
+mod relocation;
 mod window;
 
 use std::collections::HashSet;
@@ -54,7 +55,10 @@ pub(crate) enum TierTask {
     },
     /// Answered with whether the stream has taken the object, when it has recorded that twice.
     Commit(Place, TierFolder, Box<Plan>, Answer<bool>),
+    /// Of a stream that is led here.
     Objects(Place, Answer<Objects>),
+    /// That folder has all objects of that revision. [`TierTask::Objects`] shows whether the stream has taken it.
+    Relocate(Place, TierFolder, u64, Answer<()>),
     /// The place is that of the log.
     ReadEnded(Place, u64, Result<Vec<ArchivedRun>, ArchiveFault>),
 }
@@ -64,6 +68,8 @@ pub(crate) struct Surveyed {
     pub(crate) place: Place,
     /// `None` for a stream that no protocol knows.
     pub(crate) identity: Option<(Protocol, Identity)>,
+    /// Its server is in a cluster, which has not given it a number yet.
+    pub(crate) awaits_adoption: bool,
     /// That of its objects, if it has had any.
     pub(crate) folder: Option<String>,
     /// `None` unless it is led here.

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 
 use super::objects::{Packer, Vault};
 use super::reads::Reads;
+use super::relocation::{Relocation, Relocations};
 use super::{Led, ReadSender, Surveyed, TierTask, anchor, garbage};
 use crate::backup::export::{Messages, Place, Rest, Slice, Task, ask, read_message};
 use crate::backup::names::{Folder, Source};
@@ -42,6 +43,7 @@ struct Mover<'a> {
     queue: VecDeque<Key>,
     steps: JoinSet<(Key, Result<Done>)>,
     sweeps: Sweeps,
+    relocations: Relocations,
     survey_failure: Option<String>,
     /// Of the streams with reads under way, or a failed one.
     reads: HashMap<Key, StreamReads>,
@@ -58,9 +60,11 @@ struct StreamReads {
 /// A stream that is led here.
 struct Tracked {
     name: String,
-    /// Where its first object goes.
+    /// Where its objects belong.
     folder: Option<Folder>,
     has_objects: bool,
+    /// They are elsewhere.
+    awaits_relocation: bool,
     led: Led,
     steps: u64,
     collects_at: Instant,
@@ -94,6 +98,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
         queue,
         steps,
         sweeps,
+        relocations: Relocations::default(),
         survey_failure,
         reads: HashMap::new(),
     };
@@ -122,6 +127,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
             Some(step) = mover.steps.join_next() => mover.end_step(step.expect("no step is aborted")),
             _ = mover.sweeps.end_next(shared) => (),
             () = mover.check.end(shared) => (),
+            () = mover.relocations.end(shared) => (),
         }
         while mover.steps.len() < STEPS_MAX
             && let Some(key) = mover.queue.pop_front()
@@ -135,7 +141,7 @@ impl Mover<'_> {
     async fn survey(&mut self) -> Result<()> {
         let (shards, begun) = (&*self.context.shards, Instant::now());
         let mut sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
-        sources.iter_mut().for_each(|state| state.source.is_of_tiers = true);
+        sources.iter_mut().for_each(|state| state.source = state.source.of_tiers());
         let (mut all, mut here) = (Vec::new(), Vec::new());
         for shard in 0..shards.count() {
             let mut next = Some(None);
@@ -144,8 +150,8 @@ impl Mover<'_> {
                 let task = |answer| Task::Tier(TierTask::Survey { after, policies, pause_ns, answer });
                 let (page, more) = ask(shards, shard, task).await?;
                 for surveyed in page {
-                    let folder = first_folder(sources.iter().map(|state| &state.source), &surveyed);
-                    here.extend(surveyed.folder.as_deref().and_then(Folder::of_tier).or_else(|| folder.clone()));
+                    let folder = own_folder(sources.iter().map(|state| &state.source), &surveyed);
+                    here.extend(surveyed.folder.as_deref().and_then(Folder::of_tier).into_iter().chain(folder.clone()));
                     all.push((shard, surveyed, folder));
                 }
                 next = more.map(Some);
@@ -156,24 +162,31 @@ impl Mover<'_> {
         self.witness = fastrand::choice(Vec::from_iter(own)).and_then(Folder::of_tier);
         self.check.begin(&self.context, self.witness.as_ref());
         self.take_streams(all);
+        let awaiting = self.streams.iter().filter(|(_, tracked)| tracked.awaits_relocation);
+        let relocation = |(key, it): (&Key, &Tracked)| {
+            Some(Relocation { name: it.name.clone(), stream: *key, to: it.folder.clone()? })
+        };
+        self.relocations.begin(&self.context, awaiting.filter_map(relocation).collect());
         Ok(())
     }
 
     fn take_streams(&mut self, all: Vec<(usize, Surveyed, Option<Folder>)>) {
         let (mut former, now, mut left_out) = (std::mem::take(&mut self.streams), Instant::now(), Vec::new());
-        for (shard, Surveyed { place, identity, folder: own, led }, folder) in all {
+        for (shard, Surveyed { place, identity, folder: present, led, .. }, folder) in all {
             let Some(led) = led else { continue };
             let name = identity.map_or_else(|| "a stream without a name".to_owned(), |(_, it)| describe(&it));
-            let (key, has_objects) = ((shard, place), own.is_some());
+            let (key, has_objects) = ((shard, place), present.is_some());
+            let awaits_relocation = has_objects && present != folder.as_ref().map(Folder::to_string);
             let known = former.remove(&key);
             left_out
                 .extend((led.is_left_out && known.as_ref().is_none_or(|it| !it.led.is_left_out)).then(|| name.clone()));
             let mut tracked = match known {
-                Some(known) => Tracked { folder, has_objects, led, ..known },
+                Some(known) => Tracked { folder, has_objects, awaits_relocation, led, ..known },
                 None => Tracked {
                     name,
                     folder,
                     has_objects,
+                    awaits_relocation,
                     led,
                     steps: 0,
                     collects_at: now,
@@ -208,8 +221,11 @@ impl Mover<'_> {
         let collects = tracked.has_objects && tracked.collects_at <= Instant::now() && (is_even || !tracked.led.is_due);
         let prefers_successor = tracked.steps.is_multiple_of(3);
         self.steps.spawn_local(async move {
-            let collect = async { Ok(Done::Garbage { has_objected: garbage::collect(&context, key).await? }) };
-            (key, if collects { collect.await } else { write(&context, key, first, keep, prefers_successor).await })
+            if collects {
+                let collected = garbage::collect(&context, key, first.as_ref().map(|(own, _)| own)).await;
+                return (key, collected.map(|has_objected| Done::Garbage { has_objected }));
+            }
+            (key, write(&context, key, first, keep, prefers_successor).await)
         });
     }
 
@@ -258,10 +274,11 @@ impl Mover<'_> {
             .chain(timed.map(|(text, _)| text))
             .chain(self.sweeps.failures())
             .chain(self.check.failure())
+            .chain(self.relocations.failure())
             .next();
         let progress = Progress {
             covered: Instant::now(),
-            pending_streams: self.streams.values().filter(|tracked| tracked.led.is_due).count(),
+            pending_streams: self.streams.values().filter(|it| it.led.is_due || it.awaits_relocation).count(),
             left_out_streams: self.sweeps.count_lost(),
             archived_bytes: self.streams.values().map(|tracked| tracked.led.archived_bytes).sum(),
         };
@@ -269,8 +286,8 @@ impl Mover<'_> {
     }
 }
 
-fn first_folder<'a>(mut sources: impl Iterator<Item = &'a Source>, surveyed: &Surveyed) -> Option<Folder> {
-    let (protocol, identity) = surveyed.identity.as_ref()?;
+fn own_folder<'a>(mut sources: impl Iterator<Item = &'a Source>, surveyed: &Surveyed) -> Option<Folder> {
+    let (protocol, identity) = surveyed.identity.as_ref().filter(|_| !surveyed.awaits_adoption)?;
     Some(Folder::new(
         sources.find(|source| source.protocol == *protocol)?,
         &identity.account,
@@ -296,7 +313,7 @@ async fn write(
             anchor::create(&context.archive, &first, witness.as_ref()).await?;
             let mut key = vec![0; 32];
             getrandom::fill(&mut key).map_err(|error| Error::Failed(format!("no randomness: {error}")))?;
-            TierFolder { path: first.to_string(), key }
+            TierFolder { path: first.to_string(), key, first_path: None }
         }
         (None, None) => return Ok(Done::All),
     };

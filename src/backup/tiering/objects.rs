@@ -2,7 +2,7 @@
 //! run, as varints.
 //!
 //! Each of these parts is in an [envelope](crate::backup::object) of its own, with the key of the stream, and with its offset behind the
-//! path. So one message takes two short reads.
+//! path in the first folder of the stream. So one message takes two short reads.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -21,12 +21,13 @@ const RUN_BYTES: usize = 64 << 10;
 pub(super) struct Vault {
     pub(super) folder: Folder,
     pub(super) key: Key,
+    first_folder: Folder,
 }
 
 /// One that is being filled.
 pub(super) struct Packer<'a> {
     vault: &'a Vault,
-    path: String,
+    label: String,
     bytes: Vec<u8>,
     run: Messages,
     index: Vec<u8>,
@@ -36,10 +37,13 @@ pub(super) struct Packer<'a> {
 pub(super) struct Index(Vec<(u64, u64)>);
 
 impl Vault {
-    pub(super) fn of(TierFolder { path, key }: &TierFolder) -> Result<Self> {
-        let both = Folder::of_tier(path).zip(key[..].try_into().ok());
-        let (folder, key) = both.ok_or_else(|| Error::Failed("its folder in the archive makes no sense".to_owned()))?;
-        Ok(Self { folder, key: Key::new(key) })
+    pub(super) fn of(TierFolder { path, key, first_path }: &TierFolder) -> Result<Self> {
+        let read = || {
+            let (folder, first_folder) =
+                (Folder::of_tier(path)?, Folder::of_tier(first_path.as_ref().unwrap_or(path))?);
+            Some(Self { folder, key: Key::new(key[..].try_into().ok()?), first_folder })
+        };
+        read().ok_or_else(|| Error::Failed("its folder in the archive makes no sense".to_owned()))
     }
 
     pub(super) fn path(&self, (revision, random): (u64, u64)) -> String {
@@ -50,14 +54,19 @@ impl Vault {
         self.path((object.revision, object.random))
     }
 
-    fn open(&self, path: &str, offset: u64, part: &mut [u8]) -> Option<Vec<u8>> {
+    /// What the parts of an object are authenticated with.
+    pub(super) fn label(&self, object: &Object) -> String {
+        self.first_folder.data((object.revision as i64, object.random))
+    }
+
+    fn open(&self, label: &str, offset: u64, part: &mut [u8]) -> Option<Vec<u8>> {
         let is_sealed = object::has_key(part, Some(&self.key));
-        object::open(&format!("{path}@{offset}"), part, std::slice::from_ref(&self.key)).ok().filter(|_| is_sealed)
+        object::open(&format!("{label}@{offset}"), part, std::slice::from_ref(&self.key)).ok().filter(|_| is_sealed)
     }
 
     /// `None` if it is damaged.
-    pub(super) fn run(&self, path: &str, offset: u64, part: &mut [u8]) -> Option<ArchivedRun> {
-        let (content, mut messages) = (self.open(path, offset, part)?, Vec::new());
+    pub(super) fn run(&self, label: &str, offset: u64, part: &mut [u8]) -> Option<ArchivedRun> {
+        let (content, mut messages) = (self.open(label, offset, part)?, Vec::new());
         let reader = &mut Reader::new(&content);
         while !reader.rest().is_empty() {
             messages.push(read_message(reader).ok()?);
@@ -66,8 +75,8 @@ impl Vault {
     }
 
     /// Likewise.
-    pub(super) fn index(&self, path: &str, offset: u64, part: &mut [u8]) -> Option<Index> {
-        let (content, mut runs, mut end) = (self.open(path, offset, part)?, Vec::new(), 0);
+    pub(super) fn index(&self, label: &str, offset: u64, part: &mut [u8]) -> Option<Index> {
+        let (content, mut runs, mut end) = (self.open(label, offset, part)?, Vec::new(), 0);
         let reader = &mut Reader::new(&content);
         while !reader.rest().is_empty() {
             let last = reader.number().ok()?;
@@ -80,7 +89,7 @@ impl Vault {
 
 impl<'a> Packer<'a> {
     pub(super) fn new(vault: &'a Vault, object: &Object) -> Self {
-        Self { vault, path: vault.path_of(object), bytes: Vec::new(), run: Messages::default(), index: Vec::new() }
+        Self { vault, label: vault.label(object), bytes: Vec::new(), run: Messages::default(), index: Vec::new() }
     }
 
     pub(super) fn add(&mut self, message: &Message<'_>) -> Result<()> {
@@ -103,7 +112,7 @@ impl<'a> Packer<'a> {
     }
 
     fn append(&mut self, content: &[u8]) -> Result<()> {
-        let parts = object::seal(&format!("{}@{}", self.path, self.bytes.len()), content, Some(&self.vault.key))?;
+        let parts = object::seal(&format!("{}@{}", self.label, self.bytes.len()), content, Some(&self.vault.key))?;
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
         Ok(())
     }

@@ -119,14 +119,14 @@ impl Reading {
     ) -> Result<(Vec<ArchivedRun>, Duration)> {
         let ArchiveRead { folder, object, seqs, .. } = &self.read;
         let vault = Vault::of(folder)?;
-        let (path, index) = (vault.path_of(object), indexes.of(object));
+        let (path, label, index) = (vault.path_of(object), vault.label(object), indexes.of(object));
         let damaged = || Error::Damaged(path.clone());
         let part = async |range| match archive.part(&path, range).await {
             Err(error @ Error::Missing(_)) => anchor::require(archive, &vault.folder).await.and(Err(error)),
             outcome => outcome,
         };
         let read_index = async || {
-            vault.index(&path, object.index_at, &mut part(object.index_at..object.end).await?.0).ok_or_else(damaged)
+            vault.index(&label, object.index_at, &mut part(object.index_at..object.end).await?.0).ok_or_else(damaged)
         };
         let index = tokio::time::timeout(LATE, index.get_or_try_init(read_index)).await.map_err(|_| late())?;
         let runs = index?.runs(seqs);
@@ -134,7 +134,7 @@ impl Reading {
         let (mut bytes, transfer) = part(first.start..end.end).await?;
         let open = |(_, at): &(u64, std::ops::Range<u64>)| {
             vault.run(
-                &path,
+                &label,
                 at.start,
                 bytes.get_mut((at.start - first.start) as usize..(at.end - first.start) as usize)?,
             )

@@ -70,6 +70,10 @@ impl JetStream {
         self.homes[log].is_restoring(of)
     }
 
+    pub(crate) fn awaits_adoption(&self, log: usize, of: StreamId) -> bool {
+        !self.is_standalone() && !self.homes[log].is_of_cluster(of)
+    }
+
     pub(crate) fn suits_tiering(&self, log: usize, of: StreamId) -> bool {
         self.homes[log].suits_tiering(of)
     }

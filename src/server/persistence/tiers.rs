@@ -52,6 +52,7 @@ impl Tiers {
             TierTask::Plan { place, .. }
             | TierTask::Commit(place, ..)
             | TierTask::Objects(place, _)
+            | TierTask::Relocate(place, ..)
             | TierTask::ReadEnded(place, ..)
                 if place.instance != instance => {}
             TierTask::Plan { place, keep, pause_ns, random, prefers_successor, answer } => {
@@ -62,6 +63,9 @@ impl Tiers {
                     Ok(true) => self.commits.push((place, answer)),
                     outcome => _ = answer.send(outcome.map_err(|why| Error::Failed(why.to_owned()))),
                 }
+            }
+            TierTask::Objects(place, answer) if !services.logs[place.log].store.tiering().decides(place.of) => {
+                let _ = answer.send(Err(Error::Gone));
             }
             TierTask::Objects(place, answer) => {
                 let SharedLog { store, groups, .. } = &services.logs[place.log];
@@ -79,6 +83,10 @@ impl Tiers {
                     term: groups.term(place.of),
                     names: tier.objects.iter().map(|object| (object.revision, object.random)).collect(),
                 }));
+            }
+            TierTask::Relocate(place, folder, revision, answer) => {
+                let outcome = services.logs[place.log].store.tiering().relocate(now, place.of, folder, revision);
+                let _ = answer.send(outcome.map_err(|why| Error::Failed(why.to_owned())));
             }
             TierTask::ReadEnded(place, id, outcome) => {
                 services.logs[place.log].store.reader().archive_read_ended(now.tick(), id, outcome)
@@ -161,6 +169,8 @@ fn survey(
         }
         None => (Keep::default(), false),
     };
+    let awaits_adoption = matches!(identity, Some((Protocol::JetStream, _)))
+        && services.jetstream().is_some_and(|jetstream| jetstream.awaits_adoption(log, of));
     let store = &mut services.logs[log].store;
     let stream = store.stream(of).filter(|stream| !named.is_all() || stream.tier().is_some())?;
     let keep = if suits && stream.config().suits_tiering() { named } else { Keep::default() };
@@ -172,5 +182,5 @@ fn survey(
         is_due: tiering.is_due(services.now, of, keep, pause_ns),
         archived_bytes: archived_bytes.unwrap_or(0),
     });
-    Some(Surveyed { place, identity, folder, led })
+    Some(Surveyed { place, identity, awaits_adoption, folder, led })
 }

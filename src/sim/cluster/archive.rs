@@ -122,7 +122,8 @@ impl Mover {
                 Upload::Sending(mut plan, messages) => {
                     // One that does not lead any more has a folder that no stream gets.
                     let path = || format!("{:?}", led.iter().find(|it| it.1 == of).map(|it| it.0));
-                    let folder = plan.folder.take().unwrap_or_else(|| TierFolder { path: path(), key: Vec::new() });
+                    let folder =
+                        plan.folder.take().unwrap_or_else(|| TierFolder { path: path(), ..TierFolder::default() });
                     if !is_away {
                         archive
                             .objects

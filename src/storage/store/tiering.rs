@@ -260,12 +260,36 @@ impl Tiering<'_> {
             object.erased_at = seconds(now.time());
         }
         let archived = upload.decided.insert(Arc::new(Archived { folder, object })).clone();
-        self.record(now, of, archived).map_err(|Full| "the disk is full")
+        self.record(now, of, archived)
     }
 
-    fn record(&mut self, now: &Clock, of: StreamId, archived: Arc<Archived>) -> Result<bool, Full> {
+    /// Decides on another folder, which has all objects of that revision. It has no effect if the stream has, or is about to have, a
+    /// later one.
+    ///
+    /// # Errors
+    /// The disk is full.
+    pub(crate) fn relocate(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        folder: TierFolder,
+        revision: u64,
+    ) -> Result<(), &'static str> {
+        if self.slot(of).and_then(|slot| slot.stream.tier()).is_none_or(|tier| tier.revision != revision) {
+            return Ok(());
+        }
+        // What is being uploaded goes to the former folder.
+        if let Some(upload) = self.0.streams.uploads.get_mut(&of) {
+            (upload.random, upload.seqs) = (None, None);
+        }
+        let mut object = Object::default();
+        object.revision = revision + 1;
+        self.record(now, of, Arc::new(Archived { folder, object })).map(drop)
+    }
+
+    fn record(&mut self, now: &Clock, of: StreamId, archived: Arc<Archived>) -> Result<bool, &'static str> {
         let Some((stream, draft, mut recorder)) = self.0.writer().decide(now, of) else { return Ok(false) };
-        draft.on(stream).archive(archived, RECORD_BYTES, &mut recorder)?;
+        draft.on(stream).archive(archived, RECORD_BYTES, &mut recorder).map_err(|Full| "the disk is full")?;
         self.0.log.expect_growth(RECORD_BYTES);
         self.0.writer().decided(of, &[]);
         Ok(true)

@@ -17,7 +17,7 @@
 //! | 3 | [`Change::Skip`] | number, time |
 //! | 4 | the same with an id | number, time, 16 bytes |
 //! | 5 | [`Change::Remove`] for [`Cause::Lost`], only of replicas | as 2 |
-//! | 6 | [`Change::Archive`] | the last number of the object, and [`Archived`] as protobuf with its length |
+//! | 6 | [`Change::Archive`] | the last number of the object or else 1, and [`Archived`] as protobuf with its length |
 //! | 7 | [`Change::Taint`] | number |
 //!
 //! A number is its signed distance from the number before it, or from `at`.
@@ -145,7 +145,7 @@ pub(super) fn encode<'a>(mut at: u64, changes: impl Iterator<Item = Change<&'a [
             Change::Remove { first, cause: Cause::Lost, .. } => (LOSE, first),
             Change::Remove { first, .. } => (REMOVE, first),
             Change::Account { seq, .. } => (ACCOUNT, seq),
-            Change::Archive(ref archived) => (ARCHIVE, archived.object.last_seq),
+            Change::Archive(ref archived) => (ARCHIVE, archived.object.last_seq.max(1)),
             Change::Taint { seq } => (TAINT, seq),
         };
         match written_at.replace(at) {

@@ -26,6 +26,9 @@ pub(crate) struct TierFolder {
     pub(crate) path: String,
     #[prost(bytes = "vec", tag = 2)]
     pub(crate) key: Vec<u8>,
+    /// The path that the stream had first, if it has another now. All its objects are authenticated with that.
+    #[prost(string, optional, tag = 3)]
+    pub(crate) first_path: Option<String>,
 }
 
 /// It has the messages of its numbers that lived when it was written.
@@ -75,7 +78,7 @@ pub(crate) struct Object {
     pub(crate) erased_at: u32,
 }
 
-/// An object has been uploaded.
+/// An object has been uploaded. One without numbers is only a revision: all the others have been copied to that folder.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Archived {
     #[prost(message, required, tag = 1)]
@@ -268,7 +271,10 @@ fn is_sound(object: &Object) -> bool {
 
 impl Archived {
     pub(super) fn read(bytes: &[u8]) -> Result<Self, Flaw> {
-        Self::decode(bytes).ok().filter(|it| is_sound(&it.object)).ok_or(Flaw("object of the archive"))
+        Self::decode(bytes)
+            .ok()
+            .filter(|it| it.object.last_seq == 0 || is_sound(&it.object))
+            .ok_or(Flaw("object of the archive"))
     }
 }
 
@@ -323,6 +329,10 @@ impl Stream {
     pub(super) fn apply_archived(&mut self, Archived { folder, object }: &Archived, observer: &mut impl Observer) {
         if object.revision <= self.tier().map_or(0, |tier| tier.revision) || object.last_seq > self.last {
             return;
+        }
+        if object.last_seq == 0 {
+            let tier = self.places.tier.get_or_insert_default();
+            return (tier.folder, tier.revision) = (folder.clone(), object.revision);
         }
         let left = self.needed_in(object.seqs()).min(object.count);
         let bytes = (u128::from(object.bytes) * u128::from(left) / u128::from(object.count.max(1))) as u64;

@@ -8,9 +8,11 @@ use tempfile::TempDir;
 use super::{Cluster, NAMES, PEERS, WAYS, Way, assert_numbers};
 use crate::cluster::nodes::Kind;
 use crate::cluster::streaming::assert_refused;
-use crate::streaming::stan::{Stan, command, sequences};
+use crate::operation::metrics::Metrics;
+use crate::streaming::stan::{Stan, channel_state, command, sequences};
 use crate::streaming::wire::{PubMsg, SubscriptionRequest};
-use crate::support::{TIMEOUT, side_by_side};
+use crate::support::config::Config;
+use crate::support::{TIMEOUT, side_by_side, wait_until};
 
 const BOOTSTRAP: [&str; 1] = ["--cluster_bootstrap"];
 
@@ -141,6 +143,47 @@ fn of_twin_channels_the_one_with_messages_begins_a_cluster() {
             assert_numbers(&mut client, channel, next);
         }
     }
+}
+
+#[test]
+fn the_tier_of_a_channel_is_copied_to_its_cluster_and_expires_there_after_a_deletion_that_no_node_has_watched() {
+    let [store, archive] = [(); 2].map(|()| TempDir::new().expect("a directory"));
+    let tiered = format!(
+        "leat {{ tiering {{ url: {:?}, interval: 100ms, retention: 100ms }}, policies: [{{ channel: orders, local_bytes: 1 }}] }}",
+        archive.path()
+    );
+    let config = Config::new(&tiered);
+    let mut cluster = Cluster::empty(Way::Routes, &["-c", config.path()]);
+    let dir = ["-dir", store.path().to_str().expect("temporary paths are text")];
+    let sources = || Vec::from_iter(fs::read_dir(&archive).unwrap().map(|entry| entry.unwrap().path()));
+    let mut single = cluster.server(1).arg("--streaming").args(&dir).start();
+    Stan::connect(&single, "c").publish_numbers("orders", 1..=3);
+    wait_until("it has an object", TIMEOUT, || Metrics::of(&single, "").sum("leat_tiering_archived_bytes", "") > 0);
+    single.kill();
+    let former = sources().remove(0);
+
+    cluster.add(1, &[dir[0], dir[1], BOOTSTRAP[0]]);
+    cluster.node(1).await_stderr("has its objects in");
+    fs::remove_dir_all(former).unwrap();
+    [0, 2].into_iter().for_each(|place| cluster.add(place, &[]));
+    [0, 2].into_iter().for_each(|place| cluster.await_channel(place, "orders", |it| it["last_seq"] == 3));
+    cluster.await_health();
+    cluster.node_mut(1).kill();
+    cluster.leader_among(&[0, 2]);
+    assert_numbers(&mut cluster.connect(0, "d"), "orders", 3);
+
+    let restart_with = |cluster: &mut Cluster, text: &str| {
+        (0..3).for_each(|place| cluster.node_mut(place).kill());
+        config.rewrite(text);
+        (0..3).for_each(|place| cluster.node_mut(place).restart_same_port());
+        cluster.leader()
+    };
+    let leader = restart_with(&mut cluster, "streaming { store_limits { max_inactivity: 100ms } }");
+    cluster.node(leader).await_stderr("\"orders\" has been deleted");
+    wait_until("it is gone", TIMEOUT, || (0..3).all(|place| channel_state(cluster.node(place), "orders").is_none()));
+    let folder = fs::read_dir(sources().remove(0)).unwrap().next().unwrap().unwrap().path();
+    restart_with(&mut cluster, &tiered);
+    wait_until("it has expired", TIMEOUT, || !folder.join("anchor").exists());
 }
 
 #[test]
