@@ -20,7 +20,7 @@ use object_store::{ClientOptions, GetOptions, ObjectStore, ObjectStoreExt as _, 
 use prost::Message as _;
 
 use super::directory::Directory;
-use super::names::{DATA, Folder, POINTS, PointName, Source, parse_data};
+use super::names::{DATA, FLAG, Folder, POINTS, PointName, Source, parse_data};
 use super::object::{self, Key};
 use super::point::{Object, Point};
 use super::{Error, Result};
@@ -45,6 +45,13 @@ const ERROR_CHARS_MAX: usize = 600;
 pub(super) struct Traffic {
     pub(super) requests: AtomicU64,
     pub(super) uploaded_bytes: AtomicU64,
+}
+
+/// Those of a source.
+pub(super) struct Folders {
+    pub(super) all: Vec<Folder>,
+    /// Those with a [flag](Folder::flag).
+    pub(super) marked: Vec<Folder>,
 }
 
 /// See the module.
@@ -264,9 +271,12 @@ impl Archive {
         Ok(folders.iter().filter_map(|name| Source::parse(name)).collect())
     }
 
-    pub(super) async fn folders(&self, source: &Source) -> Result<Vec<Folder>> {
-        let [_, folders] = self.list(&source.to_string()).await?;
-        Ok(folders.iter().filter_map(|name| Folder::parse(source, name)).collect())
+    pub(super) async fn folders(&self, source: &Source) -> Result<Folders> {
+        let [objects, folders] = self.list(&source.to_string()).await?;
+        Ok(Folders {
+            all: folders.iter().filter_map(|name| Folder::parse(source, name)).collect(),
+            marked: objects.iter().filter_map(|name| Folder::parse(source, name.strip_suffix(FLAG)?)).collect(),
+        })
     }
 
     /// Oldest first, with those that do not [prevail](super::names::prevailing).

@@ -125,7 +125,7 @@ impl Catalog {
         }
         for source in sources.into_iter().filter(|it| choice.account.is_none() || it.protocol == Protocol::JetStream) {
             if choice.sources.is_empty() || choice.sources.contains(&source.to_string()) {
-                folders.extend(archive.folders(&source).await?);
+                folders.extend(archive.folders(&source).await?.all);
             } else {
                 all.other_sources.push(source);
             }

@@ -110,7 +110,8 @@ pub(crate) enum Existing {
     Here,
     Listed {
         version: Version,
-        streams: Vec<Identity>,
+        /// Each with whether it is being restored.
+        streams: Vec<(Identity, bool)>,
     },
     /// As in the version that was known.
     Unchanged,

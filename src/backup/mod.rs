@@ -21,6 +21,7 @@
 //!     points/TIME-0-RANK.deleted       empty: the stream was gone at that time
 //!     points/TIME-0-RANK.lost          the same without a deletion: see `sweeper`
 //!     data/TIME-RANDOM                 messages, or consumers and sessions; uploaded for the point of that time
+//!   NAME-ID.gone                       empty: that folder may end with one of these two marks
 //! ```
 //!
 //! Objects never change, and a point is written after all that it names. No conditional write is needed: if two servers write to one

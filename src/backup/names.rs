@@ -9,6 +9,7 @@ use crate::storage::shared::{Deletion, label, name_hash};
 
 pub(super) const POINTS: &str = "points";
 pub(super) const DATA: &str = "data";
+pub(super) const FLAG: &str = ".gone";
 const TIERS: &str = "tiers-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -120,6 +121,11 @@ impl Folder {
     /// Only one of tiering has that.
     pub(super) fn anchor(&self) -> String {
         format!("{self}/anchor")
+    }
+
+    /// It lies beside a folder that may end with a mark, so that one listing shows all of those.
+    pub(super) fn flag(&self) -> String {
+        format!("{self}{FLAG}")
     }
 
     pub(super) fn point(&self, name: PointName) -> String {

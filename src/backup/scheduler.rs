@@ -254,7 +254,7 @@ impl<'a> Scheduler<'a> {
         let known = self.streams.iter().filter(|(_, tracked)| !tracked.is_stale);
         let bases = known.filter_map(|(folder, tracked)| Some((folder, tracked.chain.as_ref()?.base()?)));
         for source in HashSet::<&Source>::from_iter(bases.clone().map(|(folder, _)| &folder.source)) {
-            let there = HashSet::<Folder>::from_iter(self.context.archive.folders(source).await?);
+            let there = HashSet::<Folder>::from_iter(self.context.archive.folders(source).await?.all);
             if bases.clone().any(|(folder, _)| folder.source == *source && !there.contains(folder)) {
                 return Ok(false);
             }

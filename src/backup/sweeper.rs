@@ -5,14 +5,14 @@
 //! that; or if it was in the memory of a single server. Any other is *lost*: its folder stays until it is back, or the operator has it
 //! [forgotten](forget_lost).
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter::repeat;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::archive::Archive;
+use super::archive::{Archive, Folders};
 use super::catalog::REQUESTS_MAX;
 use super::confirmation::SKEW_NS;
 use super::export::{self, Place, Task, ask};
@@ -26,10 +26,13 @@ const LISTINGS: u8 = 2;
 /// Folders that one run deletes. New marks wait for it.
 const DELETIONS_MAX: usize = 256;
 
+/// The folders of streams, each with whether a cluster is restoring it. Such a one may go without a deletion.
+pub(super) type Streams = HashMap<Folder, bool>;
+
 /// What a listing has found out about a source.
 #[derive(Clone)]
 pub(super) struct Inventory {
-    pub(super) existing: Rc<HashSet<Folder>>,
+    pub(super) existing: Rc<Streams>,
     /// The folders are to be listed, although the streams may be the same.
     pub(super) is_audit: bool,
     /// When that listing began, and when the last round did.
@@ -44,7 +47,7 @@ pub(super) struct Inventory {
 pub(super) struct Sweeper {
     /// The last round in which it has looked for suspects, and the streams that there were then.
     round_at: Option<Instant>,
-    existed: Rc<HashSet<Folder>>,
+    existed: Rc<Streams>,
     listings_due: u8,
     /// The next listing makes suspects of the lost streams again.
     reviews_lost: bool,
@@ -60,7 +63,7 @@ struct Suspect {
     due: Instant,
     /// That of [`Sweeper::covered`] when it was found.
     covered: Option<Instant>,
-    /// An earlier listing has had its stream.
+    /// An earlier listing has had its stream, and not in a restore.
     was_seen: bool,
 }
 
@@ -88,6 +91,7 @@ impl Sweeper {
     /// Makes no request unless the existing streams have lately been replaced, a folder expires, or a stream is lost.
     pub(super) async fn run(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
         let existing = &inventory.existing;
+        self.gone.retain(|folder, _| !existing.contains_key(folder));
         if inventory.is_audit {
             (self.listings_due, self.reviews_lost) = (LISTINGS, true);
         }
@@ -95,13 +99,8 @@ impl Sweeper {
             self.look_at_one_lost(&context.archive).await?;
             self.find_suspects(context, source, inventory).await?;
         }
-        self.suspects.retain(|folder, _| !existing.contains(folder));
+        self.suspects.retain(|folder, _| !existing.contains_key(folder));
         let marked = self.mark_suspects(context, inventory).await;
-        // A volume that was restored brings streams back.
-        while let Some((folder, mark)) = self.gone.iter().find(|(folder, _)| existing.contains(folder)) {
-            context.archive.delete(&[folder.point(*mark)]).await?;
-            self.gone.remove(&folder.clone());
-        }
         self.delete_expired(context, inventory.meta_lead).await.and(marked)
     }
 
@@ -172,7 +171,7 @@ impl Sweeper {
     }
 
     async fn find_suspects(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
-        let (archive, &Inventory { ref existing, listed_at, round_at, .. }) = (&context.archive, inventory);
+        let (archive, &Inventory { ref existing, listed_at, round_at, meta_lead, .. }) = (&context.archive, inventory);
         if !Rc::ptr_eq(&self.existed, existing) {
             self.listings_due = LISTINGS;
         }
@@ -184,17 +183,22 @@ impl Sweeper {
                 context.is_doubted.set(true);
                 self.gone.clear();
             }
-            let folders = HashSet::<Folder>::from_iter(archive.folders(source).await?);
+            let Folders { all, marked } = archive.folders(source).await?;
+            let folders = HashSet::<Folder>::from_iter(all);
+            // A volume that was restored brings streams back, and their servers may not serve them yet.
+            let returned = stream::iter(marked.iter().filter(|folder| existing.contains_key(folder)));
+            returned.map(Ok).try_for_each_concurrent(REQUESTS_MAX, |folder| unmark(context, folder, meta_lead)).await?;
             // The operator may have removed one.
             self.gone.retain(|folder, mark| mark.kind == PointKind::Deleted || folders.contains(folder));
             // The first point of a backup may still be under way. Most streams have no tier.
-            let deleted = self.existed.iter().filter(|folder| !source.is_of_tiers || folders.contains(folder));
+            let deleted = self.existed.keys().filter(|folder| !source.is_of_tiers || folders.contains(folder));
             let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
             let reviews_lost = std::mem::take(&mut self.reviews_lost);
             let is_final = |mark: &PointName| mark.kind == PointKind::Deleted || !reviews_lost;
-            let is_settled = |it| existing.contains(it) || self.gone.get(it).is_some_and(is_final);
+            let is_settled = |it| existing.contains_key(it) || self.gone.get(it).is_some_and(is_final);
             for (folder, due) in all.filter(|(folder, _)| !is_settled(*folder)) {
-                let suspect = Suspect { due, covered: self.round_at, was_seen: self.existed.contains(folder) };
+                let suspect =
+                    Suspect { due, covered: self.round_at, was_seen: self.existed.get(folder) == Some(&false) };
                 self.suspects.entry(folder.clone()).or_insert(suspect);
             }
             self.listings_due -= 1;
@@ -206,9 +210,8 @@ impl Sweeper {
 
 /// Lets the lost streams of a source count as deleted, in its backup and in its tiers. Returns how many folders those are.
 pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<usize> {
-    let mut folders = archive.folders(source).await?;
-    folders.extend(archive.folders(&source.of_tiers()).await?);
-    if folders.is_empty() {
+    let (of_backup, of_tiers) = (archive.folders(source).await?, archive.folders(&source.of_tiers()).await?);
+    if of_backup.all.is_empty() && of_tiers.all.is_empty() {
         return Err(Error::Missing(format!("the source {source}")));
     }
     let each = async |folder: Folder| -> Result<_> {
@@ -219,7 +222,7 @@ pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<us
         let mark = PointName { time: now().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
         archive.put_sealed(&folder.point(mark), []).await.map(|()| 1)
     };
-    let counts = stream::iter(folders).map(each).buffer_unordered(REQUESTS_MAX);
+    let counts = stream::iter([of_backup.marked, of_tiers.marked].concat()).map(each).buffer_unordered(REQUESTS_MAX);
     counts.try_fold(0, async |sum, count| Ok(sum + count)).await
 }
 
@@ -256,18 +259,30 @@ async fn mark(
 ) -> Result<PointName> {
     let archive = &context.archive;
     let time = now();
-    // A meta leader that has been replaced does not know the latest streams.
-    let rank = match meta_lead {
-        Some((place, term)) => ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await?,
-        None => time,
-    };
+    let rank = confirm(context, meta_lead).await?.unwrap_or(time);
     if let Some(mark) = last.filter(|name| name.kind == kind) {
         return Ok(mark);
     }
     let mark = PointName::after(last, time, rank + 2 * SKEW_NS, kind);
     archive.create_folder(folder).await?;
+    archive.put_sealed(&folder.flag(), []).await?;
     archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
     Ok(mark)
+}
+
+/// Removes the marks that a folder ends with.
+async fn unmark(context: &Context, folder: &Folder, meta_lead: Option<(Place, u64)>) -> Result<()> {
+    let names = prevailing(&context.archive.points(folder).await?);
+    confirm(context, meta_lead).await?;
+    let marks = names.into_iter().rev().take_while(|name| name.kind.is_mark());
+    context.archive.delete(&Vec::from_iter(marks.map(|mark| folder.point(mark)))).await?;
+    context.archive.delete(&[folder.flag()]).await
+}
+
+/// Returns the time of the confirmation, in a cluster. A meta leader that has been replaced does not know the latest streams.
+async fn confirm(context: &Context, meta_lead: Option<(Place, u64)>) -> Result<Option<Time>> {
+    let Some((place, term)) = meta_lead else { return Ok(None) };
+    ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await.map(Some)
 }
 
 /// No point is ever without its objects, and the mark goes last.
@@ -277,5 +292,5 @@ async fn delete(archive: &Archive, folder: &Folder, mark: PointName) -> Result<(
     archive.delete_unfinished(folder, Duration::ZERO).await;
     let objects = archive.data_names(folder).await?;
     archive.delete(&Vec::from_iter(objects.into_iter().map(|name| folder.data(name)).chain([folder.anchor()]))).await?;
-    archive.delete(&[folder.point(mark)]).await
+    archive.delete(&[folder.flag(), folder.point(mark)]).await
 }

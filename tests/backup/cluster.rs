@@ -270,6 +270,22 @@ fn an_old_volume_that_starts_alone_builds_on_no_point_of_the_server_that_has_its
     assert_eq!(archive.list()[0]["messages"], 1);
 }
 
+#[test]
+fn a_stream_that_restored_volumes_bring_back_loses_its_mark_while_its_server_is_down() {
+    let archive = Archive::directory();
+    let mut cluster = start_tagged(&archive);
+    cluster.caller(0).expect("STREAM.CREATE.S", &placed_on("S", 0));
+    back_up(&cluster[0]);
+    let snapshots = [0, 1, 2].map(|server| cluster.snapshot(server));
+    (0..3).for_each(|server| cluster.restart(server));
+    cluster.await_leader("S");
+    cluster.caller(0).expect("STREAM.DELETE.S", &Value::Null);
+    wait_until("it is marked", ELECTION, || archive.list()[0]["deleted"] == true);
+    (0..3).for_each(|server| cluster.restore(server, &snapshots[server]));
+    (1..3).for_each(|server| cluster.restart(server));
+    wait_until("it is back", ELECTION, || archive.list()[0]["deleted"] == false);
+}
+
 /// The server that is cut off writes to a copy of the archive, whose objects land in the original at the end.
 #[test]
 fn late_points_of_a_server_that_is_cut_off_undo_neither_a_move_nor_a_deletion() {

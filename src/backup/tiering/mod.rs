@@ -8,6 +8,7 @@
 //!     points/TIME-0                          names the objects that were garbage at that time: see `garbage`
 //!     points/TIME-0-RANK.deleted             empty: the stream was gone at that time
 //!     points/TIME-0-RANK.lost                the same without a deletion
+//!   NAME-ID.gone                             as in a backup
 //! ```
 
 mod anchor;

@@ -52,6 +52,8 @@ pub(super) struct Leader {
 pub(super) struct Draft {
     pub(super) meta: MetaWriter,
     pub(super) directory: Directory,
+    /// Streams with higher numbers were created by this leader.
+    inherited_upto: u64,
     /// Of the last change.
     last: Pending,
     waiting: VecDeque<(Pending, Waiting)>,
@@ -91,6 +93,7 @@ impl Leader {
         directory.last_number = directory.last_number.max(GroupId::meta(cluster).number);
         let draft = Draft {
             meta: MetaWriter { of },
+            inherited_upto: directory.last_number,
             directory,
             last: Pending::NONE,
             waiting: VecDeque::new(),
@@ -258,6 +261,13 @@ impl Session<'_, '_> {
     }
 
     fn delete(&mut self, number: u64) {
+        let (account, name) = self.draft.directory.record(number).expect("the caller has found the stream").name();
+        self.draft.meta.record_deletion(self.context.now, self.context.log, &Identity { account, name, id: number });
+        self.remove(number);
+    }
+
+    /// As [`Session::delete`], but what the archives have of the stream stays.
+    fn remove(&mut self, number: u64) {
         let record = self.draft.directory.record(number).expect("the caller has found the stream");
         let ((account, name), servers) = (record.name(), record.servers().to_vec());
         let now = self.context.now.time();
@@ -270,8 +280,6 @@ impl Session<'_, '_> {
             self.draft.confirmed.remove(&spare);
             self.record(spare, None);
         }
-        let stream = Identity { account: account.clone(), name: name.clone(), id: number };
-        self.draft.meta.record_deletion(self.context.now, self.context.log, &stream);
         self.delete_definitions(number);
         let absent = servers.iter().copied().filter(|id| !peers.is_online(*id)).collect();
         self.record(number, Some(StreamRecord::Tombstone { account, name, servers, absent, deleted_at: Some(now) }));
@@ -306,7 +314,8 @@ impl Session<'_, '_> {
         let assignment = assignment.filter(|it| self.peers.leaders(it).all(|leader| leader == from));
         if let Some(assignment) = assignment.filter(|assignment| assignment.origin == Origin::Restoring) {
             catalog.forget(&assignment.account, &assignment.config.name);
-            self.delete(number);
+            // The volumes may have gone back to the middle of a restore that was completed later.
+            if number > self.draft.inherited_upto { self.delete(number) } else { self.remove(number) }
         }
     }
 

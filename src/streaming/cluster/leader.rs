@@ -68,7 +68,7 @@ impl Leader {
             round: (fastrand::u32(..).into(), Tick::MIN, 0),
         };
         leader.put(context, LAST_NUMBER, &last_number);
-        entries.iter().filter(|entry| entry.is_unborn()).for_each(|entry| leader.remove(context, entry.number, None));
+        entries.iter().filter(|entry| entry.is_unborn()).for_each(|entry| leader.remove(context, entry.number));
         if is_first {
             for name in own {
                 if !leader.numbers.contains_key(&name.to_lowercase()) {
@@ -117,7 +117,7 @@ impl Leader {
         while let Some((number, _)) =
             self.unborn.first_entry().filter(|it| now - *it.get() >= BIRTH_NS).map(|it| it.remove_entry())
         {
-            self.remove(context, number, None);
+            self.remove(context, number);
         }
         while self.unborn.len() < UNBORN_MAX
             && let Some(name) = self.queue.pop_front().and_then(|lowercase| self.wanted.remove(&lowercase))
@@ -155,16 +155,21 @@ impl Leader {
         }
     }
 
-    /// `created` is as the channel has it, if that is known. One that was adopted is older than its entry.
-    pub(super) fn remove(&mut self, context: &mut Context<'_>, number: u64, created: Option<Time>) {
+    /// `created` is as the channel has it: one that was adopted is older than its entry.
+    pub(super) fn delete(&mut self, context: &mut Context<'_>, number: u64, created: Time) {
+        let Some(ChannelEntry { name, .. }) = self.entry(context, number) else { return };
+        let channel = Identity { account: context.options.cluster_id.clone(), name, id: created as u64 };
+        self.meta.record_deletion(context.now, context.log, &channel);
+        self.remove(context, number);
+    }
+
+    fn remove(&mut self, context: &mut Context<'_>, number: u64) {
         let Some(entry) = self.entry(context, number) else { return };
         if !entry.is_unborn() {
             tracing::info!("STREAM: Channel {:?} has been deleted", entry.name);
         }
         self.numbers.remove(&entry.name.to_lowercase());
         self.unborn.remove(&number);
-        let (account, id) = (context.options.cluster_id.clone(), created.unwrap_or(entry.created) as u64);
-        self.meta.record_deletion(context.now, context.log, &Identity { account, name: entry.name, id });
         self.meta.put_bytes(context.now, context.log, &meta::key(CHANNEL, number), None);
     }
 

@@ -91,7 +91,7 @@ pub(super) enum Notice {
     /// To the node: a new channel is led here.
     Born { number: u64 },
     /// To the node: a channel has committed that it takes nothing more.
-    Closed { number: u64, created: Option<Time> },
+    Closed { number: u64, created: Time },
     /// To the node: a channel gives up its lead because of this node's disk.
     Unfit,
     /// To the node: it cannot lead a channel, which may have this leader.

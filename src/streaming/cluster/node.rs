@@ -329,7 +329,7 @@ impl StreamingNode {
         match notice {
             Notice::Create { name } => leader.create(context, name),
             Notice::Born { number } => leader.born(context, number),
-            Notice::Closed { number, created } => leader.remove(context, number, created),
+            Notice::Closed { number, created } => leader.delete(context, number, created),
             Notice::Settled { round } => leader.settled(context, round, &self.nodes),
             // Without a successor it goes on.
             Notice::Unfit => _ = self.meta.step_down(context.now, context.log, None),

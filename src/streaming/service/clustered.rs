@@ -299,7 +299,7 @@ impl Streaming {
                 if let ChannelChange::Deleted(of) = change
                     && let Some(entry) = replicas.entry(&env.logs[place], of)
                 {
-                    let created = env.logs[place].store.stream_meta(of).map(home::created_at);
+                    let created = env.logs[place].store.stream_meta(of).map_or(0, home::created_at);
                     Notice::Closed { number: entry.number, created }.send(Some(NODE_SHARD), env.out);
                 }
             }
