@@ -175,7 +175,9 @@ impl Archive {
     /// The object does not pass through this server, but for a directory without hard links.
     pub(super) async fn copy(&self, from: String, to: String) -> Result<()> {
         if self.directory.is_none() {
-            return self.request(&from, self.store.copy(&(*from).into(), &to.into())).await;
+            self.request(&from, self.store.copy(&(*from).into(), &(*to).into())).await?;
+            // S3 may tell of a failure in an answer with status 200, and the library knows only some of those.
+            return self.has(&to).await?.then_some(()).ok_or(Error::Missing(to));
         }
         self.traffic.requests.fetch_add(1, Relaxed);
         let copy = move |directory: &Directory| {

@@ -22,7 +22,8 @@ pub(super) fn round_ns(context: &Context) -> i64 {
     context.retention_ns / ROUNDS
 }
 
-/// Returns whether somebody else was about to delete what is needed. No object is deleted outside of the `own` folder of the stream.
+/// Returns whether somebody else was about to delete what is needed. Outside of the `own` folder of the stream it does no more
+/// than to cancel that.
 pub(super) async fn collect(context: &Context, (shard, place): (usize, Place), own: Option<&Folder>) -> Result<bool> {
     let &Context { ref archive, ref shards, retention_ns, .. } = context;
     let objects = ask(&**shards, shard, |answer| Task::Tier(TierTask::Objects(place, answer))).await?;
@@ -36,8 +37,9 @@ pub(super) async fn collect(context: &Context, (shard, place): (usize, Place), o
     }
     let stored = archive.data_names(&vault.folder).await?.into_iter();
     let stored = HashSet::<_>::from_iter(stored.map(|(revision, random)| (revision as u64, random)));
+    let is_own = own == Some(&vault.folder);
     // If damage has taken both records of a successor, the list has the objects before it, and the only copy passes for garbage.
-    let may_delete = objects.names.is_subset(&stored) && own == Some(&vault.folder);
+    let may_delete = objects.names.is_subset(&stored) && is_own;
     for mark in &marks {
         match names_in(archive, &vault, *mark).await?.filter(|names| names.iter().all(is_garbage)) {
             Some(names) if mark.time > now() - retention_ns || !may_delete => {
@@ -58,7 +60,7 @@ pub(super) async fn collect(context: &Context, (shard, place): (usize, Place), o
             [name.0, name.1].into_iter().for_each(|number| put(&mut content, number));
         }
     }
-    if !content.is_empty() {
+    if !content.is_empty() && is_own {
         let time = now();
         let path = vault.folder.point(PointName { time, rank: time, parent: 0, kind: PointKind::Complete });
         archive.put_sealed(&path, object::seal(&path, &content, Some(&vault.key))?).await?;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 
 use super::objects::{Packer, Vault};
@@ -65,6 +65,8 @@ struct Tracked {
     has_objects: bool,
     /// They are elsewhere.
     awaits_relocation: bool,
+    /// See [`Relocation::writing`].
+    writing: Rc<Mutex<()>>,
     led: Led,
     steps: u64,
     collects_at: Instant,
@@ -164,7 +166,12 @@ impl Mover<'_> {
         self.take_streams(all);
         let awaiting = self.streams.iter().filter(|(_, tracked)| tracked.awaits_relocation);
         let relocation = |(key, it): (&Key, &Tracked)| {
-            Some(Relocation { name: it.name.clone(), stream: *key, to: it.folder.clone()? })
+            Some(Relocation {
+                name: it.name.clone(),
+                stream: *key,
+                to: it.folder.clone()?,
+                writing: it.writing.clone(),
+            })
         };
         self.relocations.begin(&self.context, awaiting.filter_map(relocation).collect());
         Ok(())
@@ -176,7 +183,8 @@ impl Mover<'_> {
             let Some(led) = led else { continue };
             let name = identity.map_or_else(|| "a stream without a name".to_owned(), |(_, it)| describe(&it));
             let (key, has_objects) = ((shard, place), present.is_some());
-            let awaits_relocation = has_objects && present != folder.as_ref().map(Folder::to_string);
+            let awaits_relocation =
+                present.zip(folder.as_ref()).is_some_and(|(present, own)| present != own.to_string());
             let known = former.remove(&key);
             left_out
                 .extend((led.is_left_out && known.as_ref().is_none_or(|it| !it.led.is_left_out)).then(|| name.clone()));
@@ -187,6 +195,7 @@ impl Mover<'_> {
                     folder,
                     has_objects,
                     awaits_relocation,
+                    writing: Rc::default(),
                     led,
                     steps: 0,
                     collects_at: now,
@@ -213,7 +222,7 @@ impl Mover<'_> {
 
     fn begin_step(&mut self, key: Key) {
         let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
-        let (context, keep) = (self.context.clone(), tracked.led.keep);
+        let (context, keep, writing) = (self.context.clone(), tracked.led.keep, tracked.writing.clone());
         let first = tracked.folder.clone().map(|folder| (folder, self.witness.clone()));
         tracked.steps += 1;
         let is_even = tracked.steps.is_multiple_of(2);
@@ -225,6 +234,7 @@ impl Mover<'_> {
                 let collected = garbage::collect(&context, key, first.as_ref().map(|(own, _)| own)).await;
                 return (key, collected.map(|has_objected| Done::Garbage { has_objected }));
             }
+            let Ok(_writing) = writing.try_lock() else { return (key, Ok(Done::All)) };
             (key, write(&context, key, first, keep, prefers_successor).await)
         });
     }

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use super::objects::Vault;
@@ -31,6 +32,8 @@ pub(super) struct Relocation {
     pub(super) name: String,
     pub(super) stream: (usize, Place),
     pub(super) to: Folder,
+    /// Held while an object of the stream is written. The last copies are made without new objects, or they might never end.
+    pub(super) writing: Rc<Mutex<()>>,
 }
 
 /// They run beside the steps of their streams, since a copy may take hours.
@@ -79,25 +82,31 @@ impl Relocation {
         if from == *to {
             return Ok(());
         }
-        anchor::create(archive, to, Some(&from)).await?;
+        // Volumes may have gone back to a time when the copy was under way, and the former folder may be gone by now.
+        if !archive.has(&to.anchor()).await? {
+            anchor::create(archive, to, Some(&from)).await?;
+        }
         let folder = TierFolder { path: to.to_string(), first_path: former.first_path.or(Some(former.path)), ..former };
         let mut copied = HashSet::<_>::from_iter(archive.data_names(to).await?);
+        let mut pause = None;
         while let Objects { folder: present, revision, names, .. } = list().await?
             && present != folder
         {
             let names = names.into_iter().map(|(revision, random)| (revision as i64, random));
-            let batch = Vec::from_iter(names.filter(|name| !copied.contains(name)).take(BATCH_OBJECTS + 1));
-            let is_last = batch.len() <= BATCH_OBJECTS;
+            let batch = Vec::from_iter(names.filter(|name| !copied.contains(name)).take(BATCH_OBJECTS));
             let copies = stream::iter(&batch).map(|name| archive.copy(from.data(*name), to.data(*name)));
             copies.buffer_unordered(COPIES_MAX).try_collect::<()>().await?;
-            copied.extend(batch);
-            if is_last {
+            if batch.is_empty() {
                 let task = |answer| Task::Tier(TierTask::Relocate(place, folder.clone(), revision, answer));
                 ask(shards, shard, task).await?;
                 tokio::time::sleep(COMMIT_PAUSE).await;
             }
+            if batch.len() < BATCH_OBJECTS && pause.is_none() {
+                pause = Some(self.writing.lock().await);
+            }
+            copied.extend(batch);
         }
-        tracing::info!("Tiering: {} has its objects in {to} now, and needs {from} no longer", self.name);
+        tracing::info!("Tiering: {} has its objects in {to} now, and only earlier volumes need {from}", self.name);
         Ok(())
     }
 }
