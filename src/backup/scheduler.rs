@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::export::{Listed, SourceState, Task, ask};
+use super::export::{Listed, SLICE_BYTES, SourceState, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
@@ -17,10 +17,9 @@ use super::writer::{Chain, Context, Stream, Written, describe};
 use super::{Error, Result, expiry, now};
 use crate::base::clock::Time;
 
-/// Streams that are written at once.
+/// Streams that are written at once, as far as [`Context::upload_bytes`] allow.
+const STEPS_MIN: usize = 4;
 const STEPS_MAX: usize = 32;
-/// Of those, the ones whose last step has failed. They may fail again by a timeout, and must not keep the others waiting.
-const RETRIES_MAX: usize = STEPS_MAX / 2;
 /// After a failure, the next listing comes no later.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The same after a change of leader, and while a stream or a mark is awaited. Many of them share a listing.
@@ -172,7 +171,7 @@ impl<'a> Scheduler<'a> {
             if let Some(delay) = relist_in {
                 next_listing = next_listing.min(Instant::now() + delay);
             }
-            while self.steps.len() < STEPS_MAX
+            while self.steps.len() < self.steps_max()
                 && let Some(folder) = self.next_in_turn()
             {
                 self.begin_step(folder);
@@ -307,8 +306,14 @@ impl<'a> Scheduler<'a> {
         self.streams.extend(former.into_iter().filter(|(_, tracked)| tracked.is_busy));
     }
 
+    /// Each may have a slice in memory, with as much room to spare.
+    fn steps_max(&self) -> usize {
+        (self.context.upload_bytes / (2 * SLICE_BYTES)).clamp(STEPS_MIN, STEPS_MAX)
+    }
+
     fn next_in_turn(&mut self) -> Option<Folder> {
-        let retry = if self.retries < RETRIES_MAX { self.retry_queue.pop_front() } else { None };
+        // Streams whose last step has failed may fail again by a timeout, and must not keep the others waiting.
+        let retry = if self.retries < self.steps_max() / 2 { self.retry_queue.pop_front() } else { None };
         retry.or_else(|| self.queue.pop_front())
     }
 

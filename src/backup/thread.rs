@@ -37,6 +37,8 @@ pub(crate) struct Settings {
     pub(crate) keys: Keys,
     /// Only for tiering.
     pub(crate) policies: Arc<Policies>,
+    /// About so much of what is uploaded may be in memory.
+    pub(crate) upload_bytes: usize,
 }
 
 /// The backup or the tiering of a server, which may be off.
@@ -219,7 +221,7 @@ impl std::fmt::Debug for Archiver {
 
 async fn run(shards: Arc<dyn Shards>, shared: Arc<Shared>, mut settings: watch::Receiver<Settings>) {
     loop {
-        let Settings { options, keys, policies } = settings.borrow_and_update().clone();
+        let Settings { options, keys, policies, upload_bytes } = settings.borrow_and_update().clone();
         let (interval, retention) = (options.interval, options.retention);
         tracing::info!(
             "{}: to {} every {}, kept for {}",
@@ -237,7 +239,7 @@ async fn run(shards: Arc<dyn Shards>, shared: Arc<Shared>, mut settings: watch::
                 shared.duty.rest(&*shards);
                 let _ = tokio::time::timeout(RETRY_INTERVAL.min(interval), shared.requested.notified()).await;
             };
-            let context = Context::new(archive, shards.clone(), retention.as_nanos() as i64);
+            let context = Context::new(archive, shards.clone(), retention.as_nanos() as i64, upload_bytes);
             match shared.duty {
                 Duty::Backup => Scheduler::new(context, &shared).run(interval).await,
                 Duty::Tiering => tiering::run(context, &shared, policies, interval).await,

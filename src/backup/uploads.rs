@@ -15,7 +15,7 @@ use crate::base::clock::Time;
 use crate::storage::shared::Item;
 use crate::storage::store::Hold;
 
-const CHUNK_BYTES: usize = 8 << 20;
+pub(super) const CHUNK_BYTES: usize = 8 << 20;
 const STEP_BYTES: usize = 256 << 20;
 /// A part ends behind one in so many items. Their names decide, so a change leaves the other parts as they are.
 const PART_ITEMS: u64 = 4096;

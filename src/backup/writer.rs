@@ -21,7 +21,7 @@ use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
 use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
-use super::uploads::{Added, Uploads};
+use super::uploads::{Added, CHUNK_BYTES, Uploads};
 use super::{Error, Result, expiry, now};
 use crate::base::clock::Time;
 use crate::jetstream::api::time::WireTime;
@@ -30,13 +30,16 @@ use crate::storage::store::Hold;
 use crate::storage::stream::Live;
 
 /// Objects of all streams that are being filled or uploaded, beside those that one slice of messages completes.
-const BUFFERS: usize = 6;
+const BUFFERS_MIN: usize = 2;
+const BUFFERS_MAX: usize = 6;
 
 /// What all steps share.
 pub(super) struct Context {
     pub(super) archive: Archive,
     pub(super) shards: Arc<dyn Shards>,
     pub(super) retention_ns: i64,
+    /// See [`Settings::upload_bytes`](super::Settings::upload_bytes).
+    pub(super) upload_bytes: usize,
     /// A step has missed a point or an object, so those of other streams may be gone too.
     pub(super) is_doubted: Cell<bool>,
     /// When a step has begun to wait for a meta leader, unless one has answered since.
@@ -98,15 +101,16 @@ struct Draft {
 }
 
 impl Context {
-    pub(super) fn new(archive: Archive, shards: Arc<dyn Shards>, retention_ns: i64) -> Self {
+    pub(super) fn new(archive: Archive, shards: Arc<dyn Shards>, retention_ns: i64, upload_bytes: usize) -> Self {
         Self {
             archive,
             shards,
             retention_ns,
+            upload_bytes,
             is_doubted: false.into(),
             out_of_touch_since: None.into(),
             latest: None.into(),
-            buffers: Arc::new(Semaphore::new(BUFFERS)),
+            buffers: Arc::new(Semaphore::new((upload_bytes / CHUNK_BYTES).clamp(BUFFERS_MIN, BUFFERS_MAX))),
         }
     }
 

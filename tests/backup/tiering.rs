@@ -553,6 +553,20 @@ fn one_message_of_a_bucket_takes_two_requests_and_a_backup_has_them_all() {
 }
 
 #[test]
+fn objects_are_smaller_where_memory_is_short() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start_with("jetstream { store_dir: store }");
+    origin.create("S", &json!({}));
+    origin.fill("S", 20, 500_000);
+    let tiered = block(&archive, "1h").replace("leat {", "leat { memory_limit: 64MiB,");
+    origin.config.rewrite(&format!("jetstream {{ store_dir: store }}{tiered}"));
+    origin.restart();
+    await_archived(&origin.server);
+    let largest = archive.objects("data").iter().filter_map(|path| Some(path.metadata().ok()?.len())).max();
+    assert!(largest.is_some_and(|bytes| (3 << 20..5 << 20).contains(&bytes)), "{largest:?}");
+}
+
+#[test]
 fn gets_with_close_numbers_read_nothing_ahead() {
     let archive = Archive::directory();
     // So that all is in one object.
@@ -598,6 +612,51 @@ fn a_new_replica_copies_only_the_local_part_and_can_lead() {
     assert_delivers(&mut JsApi::new(cluster[2].requester()), "S", &json!({}), (1..=500).filter(|seq| *seq != 10));
 }
 
+/// In the backup, and among the tiers.
+fn count_lost(cluster: &Cluster) -> [u64; 2] {
+    let leader = &cluster[cluster.await_meta_leader()];
+    ["leat_backup_left_out_streams", "leat_tiering_lost_streams"].map(|name| metric(leader, name))
+}
+
+#[test]
+fn a_stream_counts_as_lost_if_the_volumes_go_back_to_the_middle_of_its_restore() {
+    let (former, archive) = (Archive::directory(), Archive::directory());
+    let mut origin = Origin::start(&former, "");
+    origin.create("S", &json!({}));
+    origin.grow(400);
+    back_up(&origin.server);
+    let blocks = with_backup(&block(&archive, "1h"), &archive).replace("\"100000h\"", "200ms");
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| {
+        // The restore waits for room.
+        settings.top += &blocks.replace("interval: 100ms", "interval: 1h");
+        settings.jetstream = Some("max_file_store: 3MB".to_owned());
+    });
+    let (line, mut watcher) = (format!("restore --server {} --account $G", cluster[0].url()), cluster[0].client());
+    watcher.subscribe("$JS.SNAPSHOT.RESTORE.>", "1");
+    let snapshots = std::thread::scope(|scope| {
+        scope.spawn(|| former.run_slow(&line));
+        // No probe is longer.
+        while watcher.next_msg().payload.len() > 10 {}
+        drop(watcher);
+        let snapshots = [0, 1, 2].map(|server| {
+            cluster.pause(server);
+            let snapshot = Snapshot::of(&cluster[server].dir().join("store"));
+            cluster.resume(server);
+            snapshot
+        });
+        for server in 0..3 {
+            let settings = cluster.settings(server);
+            settings.top = settings.top.replace("interval: 1h", "interval: 100ms");
+            cluster.reload(server);
+        }
+        snapshots
+    });
+    back_up(&cluster[0]);
+    (0..3).for_each(|server| cluster.restore(server, &snapshots[server]));
+    (0..3).for_each(|server| cluster.restart(server));
+    wait_until("it is reported", ELECTION, || count_lost(&cluster) == [1, 1]);
+}
+
 #[test]
 fn a_stream_that_the_restored_volumes_of_a_cluster_lack_stays_in_the_archive_until_it_is_forgotten() {
     let archive = Archive::directory();
@@ -614,11 +673,7 @@ fn a_stream_that_the_restored_volumes_of_a_cluster_lack_stays_in_the_archive_unt
 
     (0..3).for_each(|server| cluster.restore(server, &snapshots[server]));
     (0..3).for_each(|server| cluster.restart(server));
-    let lost = || {
-        let leader = &cluster[cluster.await_meta_leader()];
-        ["leat_backup_left_out_streams", "leat_tiering_lost_streams"].map(|name| metric(leader, name))
-    };
-    wait_until("they are reported", ELECTION, || lost() == [2, 1]);
+    wait_until("they are reported", ELECTION, || count_lost(&cluster) == [2, 1]);
     let (objects, mut caller) = (archive.objects("data"), cluster.caller(0));
     caller.expect("STREAM.CREATE.LATER", &json!({"name": "LATER"}));
     back_up(&cluster[0]);
@@ -629,7 +684,7 @@ fn a_stream_that_the_restored_volumes_of_a_cluster_lack_stays_in_the_archive_unt
 
     archive.run("backup forget --source jetstream-00", 1);
     assert!(archive.forget().contains("3 folders"));
-    wait_until("all have expired", TIMEOUT, || archive.objects("data").is_empty() && lost() == [0, 0]);
+    wait_until("all have expired", TIMEOUT, || archive.objects("data").is_empty() && count_lost(&cluster) == [0, 0]);
 }
 
 /// Its first server has run alone, and has tiered `S`. The snapshot is from then.

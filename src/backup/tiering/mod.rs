@@ -28,7 +28,7 @@ use super::export::{Answer, Place};
 use super::names::Protocol;
 use crate::config::queues::{Keep, Policies};
 use crate::storage::shared::Identity;
-use crate::storage::store::{ArchiveFault, ArchivedRun, Hold, Plan};
+use crate::storage::store::{ArchiveFault, ArchivedRun, Hold, ObjectBounds, Plan};
 use crate::storage::stream::TierFolder;
 
 /// What the thread asks of a shard, beside [`Task::Read`](super::export::Task::Read).
@@ -40,16 +40,14 @@ pub(crate) enum TierTask {
     Survey {
         after: Option<Place>,
         policies: Arc<Policies>,
-        /// As for a plan.
-        pause_ns: i64,
+        bounds: ObjectBounds,
         answer: Answer<(Vec<Surveyed>, Option<Place>)>,
     },
     /// Answered when the stream has committed what it had decided; with `None` if it has no object to write.
     Plan {
         place: Place,
         keep: Keep,
-        /// The least time between two copies of an object for erasures.
-        pause_ns: i64,
+        bounds: ObjectBounds,
         random: u64,
         prefers_successor: bool,
         answer: Answer<Option<(Plan, Hold)>>,

@@ -20,10 +20,13 @@ use crate::backup::writer::{Context, describe};
 use crate::backup::{Error, Result, first_and_more};
 use crate::config::queues::{Keep, Policies};
 use crate::storage::log::format::varint::Reader;
+use crate::storage::store::ObjectBounds;
 use crate::storage::stream::TierFolder;
 
-/// Streams that are written at once. Each has an object in memory.
+/// Streams that are written at once, as far as [`Context::upload_bytes`] allow. Each has an object in memory.
+const STEPS_MIN: usize = 2;
 const STEPS_MAX: usize = 4;
+const OBJECT_BYTES_MAX: usize = 32 << 20;
 /// A stream that fails is not tried more often.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A failed read is reported for so long, and while later ones hang. Whoever waits for it tries again sooner.
@@ -112,6 +115,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
         (0..context.shards.count()).for_each(|shard| context.shards.give(shard, task(shard)));
     };
     attach();
+    let steps_max = (context.upload_bytes / OBJECT_BYTES_MAX).clamp(STEPS_MIN, STEPS_MAX);
     loop {
         tokio::select! {
             () = tokio::time::sleep_until(next_survey.into()) => {
@@ -131,7 +135,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
             () = mover.check.end(shared) => (),
             () = mover.relocations.end(shared) => (),
         }
-        while mover.steps.len() < STEPS_MAX
+        while mover.steps.len() < steps_max
             && let Some(key) = mover.queue.pop_front()
         {
             mover.begin_step(key);
@@ -148,8 +152,8 @@ impl Mover<'_> {
         for shard in 0..shards.count() {
             let mut next = Some(None);
             while let Some(after) = next {
-                let (policies, pause_ns) = (self.policies.clone(), garbage::round_ns(&self.context));
-                let task = |answer| Task::Tier(TierTask::Survey { after, policies, pause_ns, answer });
+                let (policies, bounds) = (self.policies.clone(), bounds(&self.context));
+                let task = |answer| Task::Tier(TierTask::Survey { after, policies, bounds, answer });
                 let (page, more) = ask(shards, shard, task).await?;
                 for surveyed in page {
                     let folder = own_folder(sources.iter().map(|state| &state.source), &surveyed);
@@ -296,6 +300,11 @@ impl Mover<'_> {
     }
 }
 
+fn bounds(context: &Context) -> ObjectBounds {
+    let bytes = OBJECT_BYTES_MAX.min(context.upload_bytes / STEPS_MIN) as u64;
+    ObjectBounds { bytes, pause_ns: garbage::round_ns(context) }
+}
+
 fn own_folder<'a>(mut sources: impl Iterator<Item = &'a Source>, surveyed: &Surveyed) -> Option<Folder> {
     let (protocol, identity) = surveyed.identity.as_ref().filter(|_| !surveyed.awaits_adoption)?;
     Some(Folder::new(
@@ -314,8 +323,8 @@ async fn write(
     keep: Keep,
     prefers_successor: bool,
 ) -> Result<Done> {
-    let (shards, pause_ns, random) = (&*context.shards, garbage::round_ns(context), fastrand::u64(..));
-    let task = |answer| Task::Tier(TierTask::Plan { place, keep, pause_ns, random, prefers_successor, answer });
+    let (shards, bounds, random) = (&*context.shards, bounds(context), fastrand::u64(..));
+    let task = |answer| Task::Tier(TierTask::Plan { place, keep, bounds, random, prefers_successor, answer });
     let Some((mut plan, hold)) = ask(shards, shard, task).await? else { return Ok(Done::All) };
     let folder = match (plan.folder.take(), first) {
         (Some(folder), _) => folder,

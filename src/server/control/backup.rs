@@ -43,7 +43,8 @@ impl Running {
                 Duty::Backup => (store_keys(&self.options).expect("the store was opened with them"), Arc::default()),
                 Duty::Tiering => (Keys::default(), Arc::new(self.options.tenants.policies.clone())),
             };
-            if let Err(error) = archiver.run_by(Settings { options, keys, policies }) {
+            let upload_bytes = self.options.memory_limit().unwrap_or(usize::MAX) / 8;
+            if let Err(error) = archiver.run_by(Settings { options, keys, policies, upload_bytes }) {
                 tracing::error!("{}: its thread cannot be started: {error}", duty.name());
             }
         }

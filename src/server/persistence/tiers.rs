@@ -10,7 +10,7 @@ use crate::backup::tiering::{Led, Objects, ReadSender, Surveyed, TierTask};
 use crate::base::clock::Clock;
 use crate::config::queues::{Keep, Policies};
 use crate::storage::shared::SharedLog;
-use crate::storage::store::{ArchiveFault, Hold, Plan};
+use crate::storage::store::{ArchiveFault, Hold, ObjectBounds, Plan};
 
 #[derive(Debug, Default)]
 pub(super) struct Tiers {
@@ -27,7 +27,7 @@ pub(super) struct Tiers {
 struct Planning {
     place: Place,
     keep: Keep,
-    pause_ns: i64,
+    bounds: ObjectBounds,
     random: u64,
     prefers_successor: bool,
     answer: Answer<Option<(Plan, Hold)>>,
@@ -41,10 +41,10 @@ impl Tiers {
             TierTask::Attach(sender) => {
                 (self.has_complained, self.sender) = (self.has_complained && sender.is_none(), Some(sender))
             }
-            TierTask::Survey { after, policies, pause_ns, answer } => {
+            TierTask::Survey { after, policies, bounds, answer } => {
                 let (places, next) = services.page(after);
                 let _ = answer.send(Ok((
-                    places.into_iter().filter_map(|place| survey(services, &policies, pause_ns, place)).collect(),
+                    places.into_iter().filter_map(|place| survey(services, &policies, bounds, place)).collect(),
                     next,
                 )));
             }
@@ -55,8 +55,8 @@ impl Tiers {
             | TierTask::Relocate(place, ..)
             | TierTask::ReadEnded(place, ..)
                 if place.instance != instance => {}
-            TierTask::Plan { place, keep, pause_ns, random, prefers_successor, answer } => {
-                self.plannings.push(Planning { place, keep, pause_ns, random, prefers_successor, answer });
+            TierTask::Plan { place, keep, bounds, random, prefers_successor, answer } => {
+                self.plannings.push(Planning { place, keep, bounds, random, prefers_successor, answer });
             }
             TierTask::Commit(place, folder, plan, answer) => {
                 match services.logs[place.log].store.tiering().commit(now, place.of, folder, &plan) {
@@ -103,11 +103,11 @@ impl Tiers {
                 Poll::Pending => self.commits.extend((!answer.is_closed()).then_some((place, answer))),
             }
         }
-        for planning @ Planning { place, keep, pause_ns, random, prefers_successor, .. } in
+        for planning @ Planning { place, keep, bounds, random, prefers_successor, .. } in
             std::mem::take(&mut self.plannings)
         {
             let mut tiering = logs[place.log].store.tiering();
-            match tiering.plan(now, place.of, keep, pause_ns, random, prefers_successor) {
+            match tiering.plan(now, place.of, keep, bounds, random, prefers_successor) {
                 Poll::Ready(plan) => _ = planning.answer.send(Ok(plan)),
                 Poll::Pending if tiering.lacks_format(now) => {
                     _ = planning.answer.send(Err(Error::Failed("the format of the store cannot be raised".to_owned())));
@@ -157,7 +157,7 @@ const NO_ARCHIVE: &str =
 fn survey(
     services: &mut Services<'_>,
     policies: &Policies,
-    pause_ns: i64,
+    bounds: ObjectBounds,
     place @ Place { log, of, .. }: Place,
 ) -> Option<Surveyed> {
     let identity = services.identify(place).map(|(protocol, identity, _)| (protocol, identity));
@@ -179,7 +179,7 @@ fn survey(
     let led = tiering.decides(of).then(|| Led {
         keep,
         is_left_out: keep != named,
-        is_due: tiering.is_due(services.now, of, keep, pause_ns),
+        is_due: tiering.is_due(services.now, of, keep, bounds),
         archived_bytes: archived_bytes.unwrap_or(0),
     });
     Some(Surveyed { place, identity, awaits_adoption, folder, led })

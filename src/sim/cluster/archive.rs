@@ -11,12 +11,13 @@ use super::{MS, SECOND};
 use crate::base::clock::{Clock, Time};
 use crate::config::queues::Keep;
 use crate::storage::log::{Message, StreamId};
-use crate::storage::store::{ArchiveFault, ArchiveRead, ArchivedRun, Got, Hold, Plan, Store};
+use crate::storage::store::{ArchiveFault, ArchiveRead, ArchivedRun, Got, Hold, ObjectBounds, Plan, Store};
 use crate::storage::stream::{Tier, TierFolder};
 
 /// Garbage stays for so long.
 const RETENTION_NS: i64 = 2 * SECOND;
 const RUN_MESSAGES: usize = 3;
+const BOUNDS: ObjectBounds = ObjectBounds { bytes: 300 << 10, pause_ns: 0 };
 
 pub(super) struct Archive {
     keep: Keep,
@@ -75,6 +76,19 @@ impl Archive {
         Ok(runs.map(|run| ArchivedRun::new(&Vec::from_iter(run.iter().map(message)))).collect())
     }
 
+    /// Copies the objects of a stream to a new folder, and has the stream take that.
+    fn relocate(&mut self, clock: &Clock, store: &mut Store, of: StreamId, path: String) {
+        let Some(tier) = store.stream(of).and_then(|stream| stream.tier()) else { return };
+        for object in &tier.objects {
+            let name = |path: &String| (path.clone(), object.revision, object.random);
+            // A former leader may list one that is gone.
+            let Some((messages, _)) = self.objects.get(&name(&tier.folder.path)) else { return };
+            self.objects.insert(name(&path), (messages.clone(), None));
+        }
+        let (folder, revision) = (TierFolder { path, ..TierFolder::default() }, tier.revision);
+        let _ = store.tiering().relocate(clock, of, folder, revision);
+    }
+
     /// As whoever takes itself for the leader does.
     fn collect(&mut self, now: Time, tier: &Tier) {
         self.objects.retain(|(path, revision, random), (_, since)| {
@@ -95,16 +109,19 @@ impl Mover {
             let outcome = if fails { Err(ArchiveFault::Unavailable) } else { archive.read(&read) };
             store.reader().archive_read_ended(clock.tick(), read.id, outcome);
         }
-        for (_, of) in led.iter().filter(|(_, of)| store.tiering().is_due(clock, *of, archive.keep, 0)) {
+        for (_, of) in led.iter().filter(|(_, of)| store.tiering().is_due(clock, *of, archive.keep, BOUNDS)) {
             self.uploads.entry(*of).or_insert_with(|| (now, Upload::Planning(rng.u64(..))));
         }
         for (of, (due, upload)) in std::mem::take(&mut self.uploads) {
+            if due <= now && !is_away && !*is_calm && rng.u8(..) == 0 {
+                archive.relocate(clock, store, of, rng.u64(..).to_string());
+            }
             let next = match upload {
                 // A small cache keeps what was read only until the next turn.
                 Upload::Planning(_) | Upload::Sending(..) | Upload::Pausing if now < due => (due, upload),
                 Upload::Planning(random) => {
                     let _ = store.tiering().repeat(clock, of);
-                    match store.tiering().plan(clock, of, archive.keep, 0, random, rng.bool()) {
+                    match store.tiering().plan(clock, of, archive.keep, BOUNDS, random, rng.bool()) {
                         Poll::Pending => (now + 5 * MS, upload),
                         Poll::Ready(Some(planned)) => {
                             (now + rng.i64(0..10 * MS), Upload::Reading(planned.into(), Vec::new()))
@@ -139,7 +156,7 @@ impl Mover {
                         .for_each(|tier| archive.collect(now, tier));
                     (now + rng.i64(0..if is_answered { 20 * MS } else { 300 * MS }), Upload::Pausing)
                 }
-                Upload::Pausing if store.tiering().is_due(clock, of, archive.keep, 0) => {
+                Upload::Pausing if store.tiering().is_due(clock, of, archive.keep, BOUNDS) => {
                     (now, Upload::Planning(rng.u64(..)))
                 }
                 Upload::Pausing => continue,

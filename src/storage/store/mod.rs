@@ -106,7 +106,7 @@ pub use replica::repair::{RepairFigures, Supply, Supplying};
 pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
 pub use scrub::Scrubbing;
 pub(crate) use set::{FrozenValues, Set};
-pub(crate) use tiering::Plan;
+pub(crate) use tiering::{ObjectBounds, Plan};
 pub use turn::Next;
 
 use crate::base::clock::{Tick, Time};

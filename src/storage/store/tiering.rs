@@ -13,8 +13,6 @@ use crate::config::queues::Keep;
 use crate::storage::log::{Format, Message, StreamId};
 use crate::storage::stream::{Accounting, Archived, Full, Object, Stream, Tier, TierFolder};
 
-/// An object takes no further message then.
-const OBJECT_BYTES: u64 = if cfg!(test) { 300 << 10 } else { 32 << 20 };
 /// Entries of the index whose messages are held for one.
 const ENTRIES_MAX: usize = 2048;
 /// A stream exceeds what it keeps by one of so many parts before messages move, so that objects are not tiny. These bound that.
@@ -28,6 +26,15 @@ const MERGE_COUNT: usize = if cfg!(test) { 3 } else { 8 };
 const RECORD_BYTES: usize = 256;
 /// After a full object, a stream counts as behind until the next one, and no longer than this.
 const BEHIND_NS: i64 = 30_000_000_000;
+
+/// What whoever writes the objects allows.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ObjectBounds {
+    /// One takes no further message then.
+    pub(crate) bytes: u64,
+    /// One that was written for an erasure is not for another within this time, since each copy stays in the archive for long.
+    pub(crate) pause_ns: i64,
+}
 
 /// The last object that was planned for a stream.
 #[derive(Debug, Default)]
@@ -52,6 +59,7 @@ pub(crate) struct Plan {
     pub(crate) folder: Option<TierFolder>,
     pub(crate) object: Object,
     accounting: Accounting,
+    full_bytes: u64,
     /// `None` if it succeeds other objects.
     excess: Option<Excess>,
 }
@@ -69,9 +77,9 @@ pub(crate) struct Tiering<'a>(&'a mut Store);
 impl Plan {
     /// Returns `false` if the object ends before this message.
     pub(crate) fn take(&mut self, message: &Message<'_>) -> bool {
-        let Self { object, accounting, excess, .. } = self;
+        let Self { object, accounting, full_bytes, excess, .. } = self;
         if let Some(Excess { bytes, time }) = *excess {
-            if object.plain_bytes >= OBJECT_BYTES || object.bytes >= bytes && message.time > time {
+            if object.plain_bytes >= *full_bytes || object.bytes >= bytes && message.time > time {
                 return false;
             }
             object.last_seq = message.seq;
@@ -82,7 +90,9 @@ impl Plan {
 
     /// Whether it has found so little to move that the stream is not behind.
     pub(crate) fn is_small(&self) -> bool {
-        self.excess.is_some() && self.object.plain_bytes < OBJECT_BYTES / 32 && self.object.count < ENTRIES_MAX as u64
+        self.excess.is_some()
+            && self.object.plain_bytes < self.full_bytes / 32
+            && self.object.count < ENTRIES_MAX as u64
     }
 
     /// Whether it has found nothing to move.
@@ -92,12 +102,17 @@ impl Plan {
 }
 
 /// The messages that a stream has too many of in its log.
-fn excess(stream: &Stream, keep: Keep, now: Time) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
+fn excess(
+    stream: &Stream,
+    keep: Keep,
+    bounds: ObjectBounds,
+    now: Time,
+) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
     let logged = stream.bytes().saturating_sub(stream.tier().map_or(0, |tier| tier.bytes));
     let bytes = keep.bytes.map_or(0, |kept| logged.saturating_sub(kept));
     let time = keep.age_ns.map_or(Time::MIN, |age| now.saturating_sub(age));
     let (_, oldest) = stream.oldest_logged(1)?;
-    let is_large = keep.bytes.is_some_and(|kept| bytes > OBJECT_BYTES.min(kept / SLACK_PARTS));
+    let is_large = keep.bytes.is_some_and(|kept| bytes > bounds.bytes.min(kept / SLACK_PARTS));
     let is_old =
         keep.age_ns.is_some_and(|age| oldest <= time.saturating_sub(SLACK_NS_MAX.min(age / SLACK_PARTS as i64)));
     let (seqs, _) = (is_large || is_old).then(|| stream.oldest_logged(ENTRIES_MAX))??;
@@ -108,20 +123,20 @@ fn seconds(time: Time) -> u32 {
     u32::try_from(time / 1_000_000_000).unwrap_or(u32::MAX)
 }
 
-/// The numbers of objects that one should succeed. One that was written for an erasure is not for another within `pause_ns`, since each copy
-/// stays in the archive for long.
-fn outdated(stream: &Stream, now: Time, pause_ns: i64) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
+/// The numbers of objects that one should succeed.
+fn outdated(stream: &Stream, bounds: ObjectBounds, now: Time) -> Option<(RangeInclusive<u64>, Option<Excess>)> {
     let Tier { objects, .. } = stream.tier()?;
     // Limits are going to take the rest of the first.
     let is_sparse =
         |object: &Object| object.left * SPARSE_PARTS < object.count && object.first_seq > stream.first_seq();
-    let pauses = |object: &Object| object.erased_at != 0 && object.erased_at.abs_diff(seconds(now)) < seconds(pause_ns);
+    let pauses =
+        |object: &Object| object.erased_at != 0 && object.erased_at.abs_diff(seconds(now)) < seconds(bounds.pause_ns);
     let singles = objects.iter().filter(|it| it.is_tainted && !pauses(it) || is_sparse(it)).map(Object::seqs);
     // Each merge doubles the size of what a message is in, so it takes part in few.
     let (mut merged, mut sum, mut largest) = (None, 0, 0);
     for (object, count) in objects.iter().rev().zip(1..) {
         (sum, largest) = (sum + object.bytes, object.bytes.max(largest));
-        if sum > OBJECT_BYTES {
+        if sum > bounds.bytes {
             break;
         }
         if count >= MERGE_COUNT && 2 * largest <= sum {
@@ -172,9 +187,9 @@ impl Tiering<'_> {
     }
 
     /// Whether there may be an object to write.
-    pub(crate) fn is_due(&self, now: &Clock, of: StreamId, keep: Keep, pause_ns: i64) -> bool {
+    pub(crate) fn is_due(&self, now: &Clock, of: StreamId, keep: Keep, bounds: ObjectBounds) -> bool {
         let Some(StreamSlot { stream, .. }) = self.slot(of) else { return false };
-        excess(stream, keep, now.time()).or_else(|| outdated(stream, now.time(), pause_ns)).is_some()
+        excess(stream, keep, bounds, now.time()).or_else(|| outdated(stream, bounds, now.time())).is_some()
     }
 
     /// Plans an object with `random` in its name, in place of any other. While that is pending, ask again after the next turn.
@@ -184,7 +199,7 @@ impl Tiering<'_> {
         now: &Clock,
         of: StreamId,
         keep: Keep,
-        pause_ns: i64,
+        bounds: ObjectBounds,
         random: u64,
         prefers_successor: bool,
     ) -> Poll<Option<(Plan, Hold)>> {
@@ -203,9 +218,10 @@ impl Tiering<'_> {
         // The object before may not be committed yet, nor an erasure.
         let has_passed = store.has_passed(of, &mut upload.barrier, pending);
         let stream = &store.streams.existing(of).stream;
-        let outdated = || outdated(stream, now.time(), pause_ns);
+        let outdated = || outdated(stream, bounds, now.time());
         let chosen = (has_passed && prefers_successor).then(outdated).flatten();
-        let chosen = chosen.or_else(|| has_passed.then(|| excess(stream, keep, now.time()).or_else(outdated))?);
+        let chosen =
+            chosen.or_else(|| has_passed.then(|| excess(stream, keep, bounds, now.time()).or_else(outdated))?);
         if has_passed {
             upload.seqs = chosen.as_ref().map(|(seqs, _)| seqs.clone());
         }
@@ -218,7 +234,10 @@ impl Tiering<'_> {
         (object.revision, object.random, object.first_seq, object.last_seq) =
             (revision, random, *seqs.start(), *seqs.end());
         Poll::Ready(
-            store.reader().hold_within(of, seqs).map(|hold| (Plan { folder, object, accounting, excess }, hold)),
+            store
+                .reader()
+                .hold_within(of, seqs)
+                .map(|hold| (Plan { folder, object, accounting, full_bytes: bounds.bytes, excess }, hold)),
         )
     }
 
@@ -255,7 +274,7 @@ impl Tiering<'_> {
         object.is_tainted = std::mem::take(&mut upload.erased).iter().any(|seq| object.seqs().contains(seq));
         (upload.random, upload.seqs) = (None, None);
         if plan.excess.is_some() {
-            upload.behind_until = (object.plain_bytes >= OBJECT_BYTES).then(|| now.tick() + BEHIND_NS);
+            upload.behind_until = (object.plain_bytes >= plan.full_bytes).then(|| now.tick() + BEHIND_NS);
         } else if succeeds_tainted {
             object.erased_at = seconds(now.time());
         }
