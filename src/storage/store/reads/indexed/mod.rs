@@ -185,7 +185,8 @@ impl IndexReader<'_> {
         let is_new = |part: &Part| self.indexes.wait_for(index.segment, Awaited::Part(*part), waiter);
         let wanted: Vec<Part> = parts.iter().copied().filter(is_new).collect();
         if let Some(content) = unwritten {
-            self.parts_read(index, 0, &wanted, kind, &content);
+            // Also those that are being read of the index before it, or each turn would ask for another until the disk answers.
+            self.parts_read(index, 0, parts, kind, &content);
             (self.agenda.has_found, self.agenda.needs_turn) = (true, true);
             return Indexed::Wait;
         }
