@@ -199,7 +199,7 @@ impl<'a> Scheduler<'a> {
         let lacks_meta_leader = clusters.iter().any(|cluster| !cluster.has_meta_leader);
         self.shared.set_clusters(clusters);
         let here = Vec::from_iter(all.iter().map(|(stream, _)| &stream.folder));
-        self.sweeps.begin(&self.context, sources, [begun, self.listed_at], &here);
+        self.sweeps.begin(&self.context, sources, [begun, self.listed_at, self.listed_before], &here);
         // Streams that are younger than the round wait for the next, or a steady churn would keep this one from ending.
         all.retain(|(Stream { folder, .. }, listed)| {
             is_round
@@ -361,7 +361,7 @@ impl<'a> Scheduler<'a> {
 
     fn report(&mut self) {
         let behind = || self.streams.values().filter(|tracked| tracked.is_behind(self.listed_at));
-        let awaited = [self.unserved.covered(), self.sweeps.covered(self.listed_before)].into_iter().flatten();
+        let awaited = [self.unserved.covered(), self.sweeps.covered()].into_iter().flatten();
         let covered = behind().map(|tracked| tracked.covered).chain(awaited).min().unwrap_or(self.listed_at);
         let of_streams = self.streams.values().map(|tracked| &tracked.failure);
         let failure = [&self.listing_failure, &self.unserved.failure]

@@ -30,6 +30,8 @@ struct Swept {
     sweeper: Option<Sweeper>,
     /// See [`Sweeper::covered`].
     covered: Option<Instant>,
+    /// What stands for that until there is one: the round before this server has come to know all streams.
+    begun_after: Option<Instant>,
     has_expired: bool,
     lost: usize,
     wants_audit: bool,
@@ -52,12 +54,12 @@ impl Sweeps {
         self.version
     }
 
-    /// Takes a listing: when it began, when the last round did, and the folders of the streams that the shards have.
+    /// Takes a listing: when it began, when the last round and the one before did, and the folders of the streams that the shards have.
     pub(super) fn begin(
         &mut self,
         context: &Rc<Context>,
         sources: Vec<SourceState>,
-        [listed_at, round_at]: [Instant; 2],
+        [listed_at, round_at, round_before]: [Instant; 3],
         here: &[&Folder],
     ) {
         let (mut former, version) = (std::mem::take(&mut self.sources), self.version.take());
@@ -83,6 +85,7 @@ impl Sweeps {
                     (swept.existing, self.version) = (Some(Rc::new(folders.collect())), Some(version));
                 }
             }
+            swept.begun_after = swept.existing.as_ref().map(|_| swept.begun_after.unwrap_or(round_before));
             if let Some(existing) = swept.existing.clone()
                 && !std::mem::replace(&mut swept.is_busy, true)
             {
@@ -131,13 +134,10 @@ impl Sweeps {
         swept.failure.is_some()
     }
 
-    /// The earliest [`Sweeper::covered`]; `unknown` stands for a source that has none yet.
-    pub(super) fn covered(&self, unknown: Instant) -> Option<Instant> {
-        self.sources
-            .values()
-            .filter(|swept| swept.existing.is_some())
-            .map(|swept| swept.covered.unwrap_or(unknown))
-            .min()
+    /// The earliest [`Sweeper::covered`].
+    pub(super) fn covered(&self) -> Option<Instant> {
+        let known = self.sources.values().filter(|swept| swept.existing.is_some());
+        known.filter_map(|swept| swept.covered.or(swept.begun_after)).min()
     }
 
     /// Whether something is left to do for the round that began at that time.

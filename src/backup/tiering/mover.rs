@@ -163,7 +163,7 @@ impl Mover<'_> {
                 next = more.map(Some);
             }
         }
-        self.sweeps.begin(&self.context, sources, [begun; 2], &here.iter().collect::<Vec<_>>());
+        self.sweeps.begin(&self.context, sources, [begun; 3], &here.iter().collect::<Vec<_>>());
         let own = all.iter().filter_map(|(_, surveyed, _)| surveyed.folder.as_deref());
         self.witness = fastrand::choice(Vec::from_iter(own)).and_then(Folder::of_tier);
         self.check.begin(&self.context, self.witness.as_ref());
