@@ -20,8 +20,9 @@
 //!     points/TIME-PARENT-RANK.partial  the same while messages are still missing. The next point goes on from there
 //!     points/TIME-0-RANK.deleted       empty: the stream was gone at that time
 //!     points/TIME-0-RANK.lost          the same without a deletion: see `sweeper`
+//!     points/TIME-0-RANK.back          empty: a restored volume has brought it back
 //!     data/TIME-RANDOM                 messages, or consumers and sessions; uploaded for the point of that time
-//!   NAME-ID.gone                       empty: that folder may end with one of these two marks
+//!   NAME-ID.gone                       empty: that folder may end with `.deleted` or `.lost`
 //! ```
 //!
 //! Objects never change, and a point is written after all that it names. No conditional write is needed: if two servers write to one

@@ -51,6 +51,8 @@ pub(super) enum PointKind {
     Deleted,
     /// The stream is gone, and nothing says that it was deleted.
     Lost,
+    /// It is there again.
+    Back,
 }
 
 impl Protocol {
@@ -123,7 +125,7 @@ impl Folder {
         format!("{self}/anchor")
     }
 
-    /// It lies beside a folder that may end with a mark, so that one listing shows all of those.
+    /// It lies beside a folder whose last mark may say that the stream is gone, so that one listing shows all of those.
     pub(super) fn flag(&self) -> String {
         format!("{self}{FLAG}")
     }
@@ -151,9 +153,9 @@ pub(super) fn parse_data(name: &str) -> Option<(Time, u64)> {
 }
 
 impl PointKind {
-    /// Whether it says that the stream is gone, and has no content.
+    /// Whether it only says that the stream is gone or back, and has no content.
     pub(super) fn is_mark(self) -> bool {
-        matches!(self, Self::Deleted | Self::Lost)
+        matches!(self, Self::Deleted | Self::Lost | Self::Back)
     }
 
     fn suffix(self) -> &'static str {
@@ -162,6 +164,7 @@ impl PointKind {
             Self::Partial => ".partial",
             Self::Deleted => ".deleted",
             Self::Lost => ".lost",
+            Self::Back => ".back",
         }
     }
 }
@@ -175,7 +178,7 @@ impl PointName {
 
     /// The reverse of [`Folder::point`], for the last part of a path.
     pub(super) fn parse(name: &str) -> Option<Self> {
-        let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Complete];
+        let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Back, PointKind::Complete];
         let (numbers, kind) = kinds.into_iter().find_map(|kind| Some((name.strip_suffix(kind.suffix())?, kind)))?;
         let number = |text: &str| text.parse().ok().filter(|time| *time < Time::MAX / 2);
         match numbers.split('-').map(number).collect::<Option<Vec<Time>>>()?[..] {
@@ -198,7 +201,7 @@ pub(super) fn prevailing(all: &[PointName]) -> Vec<PointName> {
 
 #[cfg(test)]
 mod tests {
-    use super::PointKind::{Complete, Deleted, Lost, Partial};
+    use super::PointKind::{Back, Complete, Deleted, Lost, Partial};
     use super::*;
 
     #[test]
@@ -210,6 +213,7 @@ mod tests {
             ("0000000000000000020-10-25.partial", 25, Partial),
             ("0000000000000000020-10.deleted", 20, Deleted),
             ("0000000000000000020-10.lost", 20, Lost),
+            ("0000000000000000020-10.back", 20, Back),
         ] {
             let name = PointName { time: 20, rank, parent: 10, kind };
             assert_eq!(PointName::parse(text), Some(name));

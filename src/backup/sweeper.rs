@@ -54,6 +54,8 @@ pub(super) struct Sweeper {
     suspects: BTreeMap<Folder, Suspect>,
     /// With their marks.
     gone: BTreeMap<Folder, PointName>,
+    /// They have a flag, and their streams exist or they are gone altogether.
+    to_unmark: Vec<Folder>,
 }
 
 /// A folder without a stream.
@@ -95,13 +97,15 @@ impl Sweeper {
         if inventory.is_audit {
             (self.listings_due, self.reviews_lost) = (LISTINGS, true);
         }
+        let mut looked = Ok(());
         if self.round_at < Some(inventory.round_at) {
-            self.look_at_one_lost(&context.archive).await?;
+            looked = self.look_at_one_lost(&context.archive).await;
             self.find_suspects(context, source, inventory).await?;
         }
         self.suspects.retain(|folder, _| !existing.contains_key(folder));
+        let unmarked = self.unmark(context, inventory).await;
         let marked = self.mark_suspects(context, inventory).await;
-        self.delete_expired(context, inventory.meta_lead).await.and(marked)
+        self.delete_expired(context, inventory.meta_lead).await.and(marked).and(unmarked).and(looked)
     }
 
     /// The operator forgets all at once, so one tells of the others.
@@ -112,6 +116,29 @@ impl Sweeper {
             (self.listings_due, self.reviews_lost) = (self.listings_due.max(1), true);
         }
         Ok(())
+    }
+
+    /// A volume that was restored brings streams back, and their servers may not serve them yet.
+    async fn unmark(&mut self, context: &Context, inventory: &Inventory) -> Result<()> {
+        let archive = &context.archive;
+        let each = async |folder: &Folder| {
+            let last = last_name(archive, folder).await?;
+            if let Some(mark) = last.filter(|name| matches!(name.kind, PointKind::Deleted | PointKind::Lost)) {
+                if !inventory.existing.contains_key(folder) {
+                    return Ok(());
+                }
+                confirm(context, inventory.meta_lead).await?;
+                // Its rank overrules no point, but a mark that is just being forgotten.
+                archive
+                    .put_sealed(&folder.point(PointName::after(last, now(), mark.rank, PointKind::Back)), [])
+                    .await?;
+            }
+            archive.delete(&[folder.flag()]).await
+        };
+        let outcomes = stream::iter(&self.to_unmark).map(each).buffered(REQUESTS_MAX).collect::<Vec<_>>().await;
+        let mut each_outcome = outcomes.iter();
+        self.to_unmark.retain(|_| each_outcome.next().is_some_and(Result::is_err));
+        outcomes.into_iter().collect()
     }
 
     /// One that fails holds up no other.
@@ -171,23 +198,22 @@ impl Sweeper {
     }
 
     async fn find_suspects(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
-        let (archive, &Inventory { ref existing, listed_at, round_at, meta_lead, .. }) = (&context.archive, inventory);
+        let (archive, &Inventory { ref existing, listed_at, round_at, .. }) = (&context.archive, inventory);
         if !Rc::ptr_eq(&self.existed, existing) {
             self.listings_due = LISTINGS;
         }
         if self.listings_due > 0 {
             // An archive that was set back lacks the latest mark, and the next one would hide that.
             if let Some((folder, mark)) = self.gone.iter().max_by_key(|(_, mark)| mark.time)
-                && !archive.has(&folder.point(*mark)).await?
+                && archive.has(&folder.point(*mark)).await == Ok(false)
             {
                 context.is_doubted.set(true);
                 self.gone.clear();
             }
             let Folders { all, marked } = archive.folders(source).await?;
             let folders = HashSet::<Folder>::from_iter(all);
-            // A volume that was restored brings streams back, and their servers may not serve them yet.
-            let returned = stream::iter(marked.iter().filter(|folder| existing.contains_key(folder)));
-            returned.map(Ok).try_for_each_concurrent(REQUESTS_MAX, |folder| unmark(context, folder, meta_lead)).await?;
+            self.to_unmark =
+                marked.into_iter().filter(|it| existing.contains_key(it) || !folders.contains(it)).collect();
             // The operator may have removed one.
             self.gone.retain(|folder, mark| mark.kind == PointKind::Deleted || folders.contains(folder));
             // The first point of a backup may still be under way. Most streams have no tier.
@@ -222,7 +248,7 @@ pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<us
         let mark = PointName { time: now().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
         archive.put_sealed(&folder.point(mark), []).await.map(|()| 1)
     };
-    let counts = stream::iter([of_backup.marked, of_tiers.marked].concat()).map(each).buffer_unordered(REQUESTS_MAX);
+    let counts = stream::iter([of_backup.all, of_tiers.all].concat()).map(each).buffer_unordered(REQUESTS_MAX);
     counts.try_fold(0, async |sum, count| Ok(sum + count)).await
 }
 
@@ -268,15 +294,6 @@ async fn mark(
     archive.put_sealed(&folder.flag(), []).await?;
     archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
     Ok(mark)
-}
-
-/// Removes the marks that a folder ends with.
-async fn unmark(context: &Context, folder: &Folder, meta_lead: Option<(Place, u64)>) -> Result<()> {
-    let names = prevailing(&context.archive.points(folder).await?);
-    confirm(context, meta_lead).await?;
-    let marks = names.into_iter().rev().take_while(|name| name.kind.is_mark());
-    context.archive.delete(&Vec::from_iter(marks.map(|mark| folder.point(mark)))).await?;
-    context.archive.delete(&[folder.flag()]).await
 }
 
 /// Returns the time of the confirmation, in a cluster. A meta leader that has been replaced does not know the latest streams.

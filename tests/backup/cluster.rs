@@ -271,7 +271,7 @@ fn an_old_volume_that_starts_alone_builds_on_no_point_of_the_server_that_has_its
 }
 
 #[test]
-fn a_stream_that_restored_volumes_bring_back_loses_its_mark_while_its_server_is_down() {
+fn a_stream_that_restored_volumes_bring_back_is_not_deleted_while_its_server_is_down() {
     let archive = Archive::directory();
     let mut cluster = start_tagged(&archive);
     cluster.caller(0).expect("STREAM.CREATE.S", &placed_on("S", 0));
@@ -281,9 +281,11 @@ fn a_stream_that_restored_volumes_bring_back_loses_its_mark_while_its_server_is_
     cluster.await_leader("S");
     cluster.caller(0).expect("STREAM.DELETE.S", &Value::Null);
     wait_until("it is marked", ELECTION, || archive.list()[0]["deleted"] == true);
+    let deleted_at = jiff::Timestamp::now();
     (0..3).for_each(|server| cluster.restore(server, &snapshots[server]));
     (1..3).for_each(|server| cluster.restart(server));
     wait_until("it is back", ELECTION, || archive.list()[0]["deleted"] == false);
+    assert!(archive.run(&format!("backup list --at {deleted_at}"), 0).contains("(deleted)"));
 }
 
 /// The server that is cut off writes to a copy of the archive, whose objects land in the original at the end.

@@ -6,9 +6,8 @@
 //!   NAME-ID/                                 one stream. If it comes to another source, its objects are copied: see `relocation`
 //!     data/REVISION-RANDOM                   messages: see `objects`
 //!     points/TIME-0                          names the objects that were garbage at that time: see `garbage`
-//!     points/TIME-0-RANK.deleted             empty: the stream was gone at that time
-//!     points/TIME-0-RANK.lost                the same without a deletion
-//!   NAME-ID.gone                             as in a backup
+//!     points/TIME-0-RANK.deleted             this and the other marks of the `sweeper` are as in a backup
+//!   NAME-ID.gone
 //! ```
 
 mod anchor;
