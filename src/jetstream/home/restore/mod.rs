@@ -14,6 +14,7 @@ pub(super) use self::transfer::{Owner, Restores};
 use self::transfer::{Progress, Restore};
 use self::unpacker::{Change, Contents};
 use super::answers::refuse;
+use super::description::standalone_id;
 use super::notes::Notes;
 use super::publish::Writer;
 use super::publish::append::{Origin, Rejection};
@@ -80,7 +81,7 @@ impl Home {
         let Some(account) = context.server.accounts.get(requester.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let mut entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
-        entry.recorded.is_restoring = true;
+        (entry.recorded.is_restoring, entry.recorded.salt) = (true, Some(context.random.u64(..)));
         let (of, pending) = context.create_stream(while_restoring(&entry.config), &entry.record());
         self.streams.insert(of, entry);
         self.receive_archive(context, requester, of, Owner::Catalog(creation), pending);
@@ -170,9 +171,11 @@ impl Home {
             Err(why) => return self.restores.give_up(context, &mut self.agenda.answers, of, &why),
         };
         let entry = self.streams.get_mut(of).expect("a restore ends with its stream");
+        // Its tier may have objects already, in a folder that is named by the id.
+        let id = standalone_id(entry.created, entry.recorded.salt.or_else(|| Some(context.random.u64(..))));
         (entry.created, entry.recorded.restored) = (created, Some(context.now.time()));
         (entry.recorded.salt, entry.recorded.is_candidate) =
-            (Some(context.random.u64(..)), context.server.options.imports_candidates);
+            (Some(id ^ created as u64), context.server.options.imports_candidates);
         (entry.recorded.is_restoring, entry.recorded.revision) = (false, entry.recorded.number.map(|_| 0));
         let (config, record) = (entry.config.clone(), entry.record());
         let first_seq = Some(context.draft(of).config().first_seq);
