@@ -189,7 +189,9 @@ impl Tiering<'_> {
     /// Whether there may be an object to write.
     pub(crate) fn is_due(&self, now: &Clock, of: StreamId, keep: Keep, bounds: ObjectBounds) -> bool {
         let Some(StreamSlot { stream, .. }) = self.slot(of) else { return false };
-        excess(stream, keep, bounds, now.time()).or_else(|| outdated(stream, bounds, now.time())).is_some()
+        // Only a plan finds out that the stream has caught up.
+        self.0.is_archive_behind(now, of)
+            || excess(stream, keep, bounds, now.time()).or_else(|| outdated(stream, bounds, now.time())).is_some()
     }
 
     /// Plans an object with `random` in its name, in place of any other. While that is pending, ask again after the next turn.
