@@ -1,6 +1,6 @@
 //! Surveys the streams once in each interval, gives those that are due their steps in turn, and serves reads beside that.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -44,6 +44,9 @@ struct Mover<'a> {
     witness: Option<Folder>,
     check: anchor::Check,
     queue: VecDeque<Key>,
+    /// Streams whose last step has failed, and those of them that have another under way.
+    retry_queue: VecDeque<Key>,
+    retries: HashSet<Key>,
     steps: JoinSet<(Key, Result<Done>)>,
     sweeps: Sweeps,
     relocations: Relocations,
@@ -101,9 +104,11 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
         witness,
         check,
         queue,
+        retry_queue: VecDeque::new(),
+        retries: HashSet::new(),
         steps,
         sweeps,
-        relocations: Relocations::default(),
+        relocations: Relocations::new(),
         survey_failure,
         reads: HashMap::new(),
     };
@@ -133,10 +138,10 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
             Some(step) = mover.steps.join_next() => mover.end_step(step.expect("no step is aborted")),
             _ = mover.sweeps.end_next(shared) => (),
             () = mover.check.end(shared) => (),
-            () = mover.relocations.end(shared) => (),
+            () = mover.relocations.end_next(shared) => (),
         }
         while mover.steps.len() < steps_max
-            && let Some(key) = mover.queue.pop_front()
+            && let Some(key) = mover.next_in_turn(steps_max)
         {
             mover.begin_step(key);
         }
@@ -177,7 +182,7 @@ impl Mover<'_> {
                 writing: it.writing.clone(),
             })
         };
-        self.relocations.begin(&self.context, awaiting.filter_map(relocation).collect());
+        self.relocations.begin(&self.context, awaiting.filter_map(relocation));
         Ok(())
     }
 
@@ -214,7 +219,8 @@ impl Mover<'_> {
                 && tracked.failure.as_ref().is_none_or(|(_, at)| *at + RETRY_INTERVAL <= now)
             {
                 tracked.is_busy = true;
-                self.queue.push_back(key);
+                let queue = if tracked.failure.is_some() { &mut self.retry_queue } else { &mut self.queue };
+                queue.push_back(key);
             }
             self.streams.insert(key, tracked);
         }
@@ -222,6 +228,13 @@ impl Mover<'_> {
         if let Some(streams) = first_and_more(left_out) {
             tracing::warn!("Tiering: local_age and local_bytes have no effect on {streams}; see leat manual tiering");
         }
+    }
+
+    /// Streams that have failed may fail again by a timeout, and must not keep the others waiting.
+    fn next_in_turn(&mut self, steps_max: usize) -> Option<Key> {
+        let retry = if self.retries.len() < steps_max / 2 { self.retry_queue.pop_front() } else { None };
+        self.retries.extend(retry);
+        retry.or_else(|| self.queue.pop_front())
     }
 
     fn begin_step(&mut self, key: Key) {
@@ -245,6 +258,7 @@ impl Mover<'_> {
 
     fn end_step(&mut self, (key, outcome): (Key, Result<Done>)) {
         let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
+        self.retries.remove(&key);
         // Its next leader takes the work over.
         let error = outcome.as_ref().err().filter(|error| **error != Error::Gone);
         let failure = error.map(|error| self.shared.note_failure(format!("{}: {error}", tracked.name)));
@@ -288,7 +302,7 @@ impl Mover<'_> {
             .chain(timed.map(|(text, _)| text))
             .chain(self.sweeps.failures())
             .chain(self.check.failure())
-            .chain(self.relocations.failure())
+            .chain(self.relocations.failures())
             .next();
         let progress = Progress {
             covered: Instant::now(),

@@ -3,12 +3,13 @@
 //! A source deletes only in its own folders. So a volume of the single server, or another cluster that is founded on one, cannot take away
 //! what the stream needs, nor the other way round. The former folder stays as it is.
 
-use std::collections::HashSet;
+use std::cell::Cell;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
 
 use super::objects::Vault;
@@ -37,44 +38,62 @@ pub(super) struct Relocation {
 }
 
 /// They run beside the steps of their streams, since a copy may take hours.
-#[derive(Default)]
 pub(super) struct Relocations {
-    /// It ends with the failure of one.
-    round: JoinSet<Option<String>>,
+    attempts: HashMap<(usize, Place), Attempt>,
+    under_way: JoinSet<(Relocation, Result<()>)>,
+    turns: Rc<Semaphore>,
+}
+
+/// The last one of a stream.
+#[derive(Default)]
+struct Attempt {
+    is_busy: bool,
     failure: Option<String>,
+    /// Something was copied since that.
+    has_copied: Rc<Cell<bool>>,
 }
 
 impl Relocations {
+    pub(super) fn new() -> Self {
+        Self { attempts: HashMap::new(), under_way: JoinSet::new(), turns: Rc::new(Semaphore::new(STREAMS_MAX)) }
+    }
+
     /// Takes all of a survey.
-    pub(super) fn begin(&mut self, context: &Rc<Context>, all: Vec<Relocation>) {
-        self.failure.take_if(|_| all.is_empty());
-        if all.is_empty() || !self.round.is_empty() {
-            return;
+    pub(super) fn begin(&mut self, context: &Rc<Context>, all: impl Iterator<Item = Relocation>) {
+        let mut former = std::mem::take(&mut self.attempts);
+        for relocation in all {
+            let attempt = former.remove(&relocation.stream).unwrap_or_default();
+            let attempt = self.attempts.entry(relocation.stream).or_insert(attempt);
+            if !std::mem::replace(&mut attempt.is_busy, true) {
+                let (context, turns, has_copied) = (context.clone(), self.turns.clone(), attempt.has_copied.clone());
+                self.under_way.spawn_local(async move {
+                    let _turn = turns.acquire().await;
+                    let outcome = relocation.run(&context, &has_copied).await;
+                    (relocation, outcome)
+                });
+            }
         }
-        let context = context.clone();
-        self.round.spawn_local(async move {
-            let each = async |relocation: Relocation| {
-                // Its next leader takes the work over.
-                let error = relocation.run(&context).await.err().filter(|error| *error != Error::Gone)?;
-                Some(format!("{}: its objects cannot be copied to {}: {error}", relocation.name, relocation.to))
-            };
-            stream::iter(all).map(each).buffer_unordered(STREAMS_MAX).fold(None, async |one, next| one.or(next)).await
-        });
+        self.attempts.extend(former.into_iter().filter(|(_, attempt)| attempt.is_busy));
     }
 
-    /// Waits for ever without a round.
-    pub(super) async fn end(&mut self, shared: &Shared) {
-        let Some(ended) = self.round.join_next().await else { return std::future::pending().await };
-        self.failure = ended.expect("no round is aborted").map(|text| shared.note_failure(text));
+    /// Waits until one ends, for ever if none is under way.
+    pub(super) async fn end_next(&mut self, shared: &Shared) {
+        let Some(ended) = self.under_way.join_next().await else { return std::future::pending().await };
+        let (Relocation { name, stream, to, .. }, outcome) = ended.expect("none is aborted");
+        // Its next leader takes the work over.
+        let error = outcome.err().filter(|error| *error != Error::Gone);
+        let failure =
+            error.map(|error| shared.note_failure(format!("{name}: its objects cannot be copied to {to}: {error}")));
+        self.attempts.insert(stream, Attempt { failure, ..Attempt::default() });
     }
 
-    pub(super) fn failure(&self) -> Option<&String> {
-        self.failure.as_ref()
+    pub(super) fn failures(&self) -> impl Iterator<Item = &String> {
+        self.attempts.values().filter(|attempt| !attempt.has_copied.get()).flat_map(|attempt| &attempt.failure)
     }
 }
 
 impl Relocation {
-    async fn run(&self, Context { archive, shards, .. }: &Context) -> Result<()> {
+    async fn run(&self, Context { archive, shards, .. }: &Context, has_copied: &Cell<bool>) -> Result<()> {
         let (&Self { stream: (shard, place), ref to, .. }, shards) = (self, &**shards);
         let list = || ask(shards, shard, |answer| Task::Tier(TierTask::Objects(place, answer)));
         let former = list().await?.folder;
@@ -96,6 +115,7 @@ impl Relocation {
             let batch = Vec::from_iter(names.filter(|name| !copied.contains(name)).take(BATCH_OBJECTS));
             let copies = stream::iter(&batch).map(|name| archive.copy(from.data(*name), to.data(*name)));
             copies.buffer_unordered(COPIES_MAX).try_collect::<()>().await?;
+            has_copied.set(has_copied.get() || !batch.is_empty());
             if batch.is_empty() {
                 let task = |answer| Task::Tier(TierTask::Relocate(place, folder.clone(), revision, answer));
                 ask(shards, shard, task).await?;
