@@ -39,6 +39,7 @@ pub(crate) mod contents;
 mod directory;
 mod expiry;
 pub(crate) mod export;
+mod marks;
 pub(crate) mod names;
 mod object;
 pub(crate) mod point;
@@ -54,7 +55,7 @@ mod writer;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) use self::sweeper::forget_lost;
+pub(crate) use self::marks::forget_lost;
 pub(crate) use self::thread::{Archivers, Duty, Report, Settings, Status};
 use crate::base::clock::Time;
 

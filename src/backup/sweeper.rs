@@ -3,20 +3,20 @@
 //!
 //! A stream is *deleted* if it has gone between two listings; if its store or its cluster has [recorded](crate::storage::shared::Deletion)
 //! that; or if it was in the memory of a single server. Any other is *lost*: its folder stays until it is back, or the operator has it
-//! [forgotten](forget_lost).
+//! [forgotten](super::forget_lost).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter::repeat;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 
 use super::archive::{Archive, Folders};
 use super::catalog::REQUESTS_MAX;
-use super::confirmation::SKEW_NS;
-use super::export::{self, Place, Task, ask};
-use super::names::{Folder, PointKind, PointName, Source, prevailing};
+use super::export::{self, Place};
+use super::marks::{delete, last_name, mark, unmark};
+use super::names::{Folder, PointKind, PointName, Source};
 use super::writer::Context;
 use super::{Error, Result, now};
 use crate::base::clock::Time;
@@ -103,7 +103,7 @@ impl Sweeper {
             self.find_suspects(context, source, inventory).await?;
         }
         self.suspects.retain(|folder, _| !existing.contains_key(folder));
-        let unmarked = self.unmark(context, inventory).await;
+        let unmarked = self.unmark_returned(context, inventory).await;
         let marked = self.mark_suspects(context, inventory).await;
         self.delete_expired(context, inventory.meta_lead).await.and(marked).and(unmarked).and(looked)
     }
@@ -119,22 +119,8 @@ impl Sweeper {
     }
 
     /// A volume that was restored brings streams back, and their servers may not serve them yet.
-    async fn unmark(&mut self, context: &Context, inventory: &Inventory) -> Result<()> {
-        let archive = &context.archive;
-        let each = async |folder: &Folder| {
-            let last = last_name(archive, folder).await?;
-            if let Some(mark) = last.filter(|name| matches!(name.kind, PointKind::Deleted | PointKind::Lost)) {
-                if !inventory.existing.contains_key(folder) {
-                    return Ok(());
-                }
-                confirm(context, inventory.meta_lead).await?;
-                // Its rank overrules no point, but a mark that is just being forgotten.
-                archive
-                    .put_sealed(&folder.point(PointName::after(last, now(), mark.rank, PointKind::Back)), [])
-                    .await?;
-            }
-            archive.delete(&[folder.flag()]).await
-        };
+    async fn unmark_returned(&mut self, context: &Context, inventory: &Inventory) -> Result<()> {
+        let each = |folder| unmark(context, folder, inventory.existing.contains_key(folder), inventory.meta_lead);
         let outcomes = stream::iter(&self.to_unmark).map(each).buffered(REQUESTS_MAX).collect::<Vec<_>>().await;
         let mut each_outcome = outcomes.iter();
         self.to_unmark.retain(|_| each_outcome.next().is_some_and(Result::is_err));
@@ -234,28 +220,6 @@ impl Sweeper {
     }
 }
 
-/// Lets the lost streams of a source count as deleted, in its backup and in its tiers. Returns how many folders those are.
-pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<usize> {
-    let (of_backup, of_tiers) = (archive.folders(source).await?, archive.folders(&source.of_tiers()).await?);
-    if of_backup.all.is_empty() && of_tiers.all.is_empty() {
-        return Err(Error::Missing(format!("the source {source}")));
-    }
-    let each = async |folder: Folder| -> Result<_> {
-        let Some(lost) = last_name(archive, &folder).await?.filter(|name| name.kind == PointKind::Lost) else {
-            return Ok(0);
-        };
-        // With the same rank it is overruled if the stream has just come back, and has written a point.
-        let mark = PointName { time: now().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
-        archive.put_sealed(&folder.point(mark), []).await.map(|()| 1)
-    };
-    let counts = stream::iter([of_backup.all, of_tiers.all].concat()).map(each).buffer_unordered(REQUESTS_MAX);
-    counts.try_fold(0, async |sum, count| Ok(sum + count)).await
-}
-
-async fn last_name(archive: &Archive, folder: &Folder) -> Result<Option<PointName>> {
-    Ok(prevailing(&archive.points(folder).await?).pop())
-}
-
 /// Whether the backup of a stream ends with no point, or with one of a stream that a restart ends.
 async fn has_nothing_to_keep(
     archive: &Archive,
@@ -273,41 +237,4 @@ async fn has_nothing_to_keep(
             Err(_) => Ok(false),
         },
     }
-}
-
-/// Makes sure that the `last` name of a folder is a mark of that kind, and returns that.
-async fn mark(
-    context: &Context,
-    folder: &Folder,
-    last: Option<PointName>,
-    kind: PointKind,
-    meta_lead: Option<(Place, u64)>,
-) -> Result<PointName> {
-    let archive = &context.archive;
-    let time = now();
-    let rank = confirm(context, meta_lead).await?.unwrap_or(time);
-    if let Some(mark) = last.filter(|name| name.kind == kind) {
-        return Ok(mark);
-    }
-    let mark = PointName::after(last, time, rank + 2 * SKEW_NS, kind);
-    archive.create_folder(folder).await?;
-    archive.put_sealed(&folder.flag(), []).await?;
-    archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
-    Ok(mark)
-}
-
-/// Returns the time of the confirmation, in a cluster. A meta leader that has been replaced does not know the latest streams.
-async fn confirm(context: &Context, meta_lead: Option<(Place, u64)>) -> Result<Option<Time>> {
-    let Some((place, term)) = meta_lead else { return Ok(None) };
-    ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await.map(Some)
-}
-
-/// No point is ever without its objects, and the mark goes last.
-async fn delete(archive: &Archive, folder: &Folder, mark: PointName) -> Result<()> {
-    let points = archive.points(folder).await?.into_iter().filter(|name| *name != mark);
-    archive.delete(&Vec::from_iter(points.map(|name| folder.point(name)))).await?;
-    archive.delete_unfinished(folder, Duration::ZERO).await;
-    let objects = archive.data_names(folder).await?;
-    archive.delete(&Vec::from_iter(objects.into_iter().map(|name| folder.data(name)).chain([folder.anchor()]))).await?;
-    archive.delete(&[folder.flag(), folder.point(mark)]).await
 }

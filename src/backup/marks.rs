@@ -1,0 +1,94 @@
+//! The requests by which a folder is marked as that of a stream which is gone or back, and is deleted. The [sweeper](super::sweeper)
+//! decides on them.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::archive::Archive;
+use super::catalog::REQUESTS_MAX;
+use super::confirmation::SKEW_NS;
+use super::export::{Place, Task, ask};
+use super::names::{Folder, PointKind, PointName, Source, prevailing};
+use super::writer::Context;
+use super::{Error, Result, now};
+use crate::base::clock::Time;
+
+/// Lets the lost streams of a source count as deleted, in its backup and in its tiers. Returns how many folders those are.
+pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<usize> {
+    let (of_backup, of_tiers) = (archive.folders(source).await?, archive.folders(&source.of_tiers()).await?);
+    if of_backup.all.is_empty() && of_tiers.all.is_empty() {
+        return Err(Error::Missing(format!("the source {source}")));
+    }
+    let each = async |folder: Folder| -> Result<_> {
+        let Some(lost) = last_name(archive, &folder).await?.filter(|name| name.kind == PointKind::Lost) else {
+            return Ok(0);
+        };
+        // With the same rank it is overruled if the stream has just come back, and has written a point.
+        let mark = PointName { time: now().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
+        archive.put_sealed(&folder.point(mark), []).await.map(|()| 1)
+    };
+    let counts = stream::iter([of_backup.all, of_tiers.all].concat()).map(each).buffer_unordered(REQUESTS_MAX);
+    counts.try_fold(0, async |sum, count| Ok(sum + count)).await
+}
+
+pub(super) async fn last_name(archive: &Archive, folder: &Folder) -> Result<Option<PointName>> {
+    Ok(prevailing(&archive.points(folder).await?).pop())
+}
+
+/// Makes sure that the `last` name of a folder is a mark of that kind, and returns that.
+pub(super) async fn mark(
+    context: &Context,
+    folder: &Folder,
+    last: Option<PointName>,
+    kind: PointKind,
+    meta_lead: Option<(Place, u64)>,
+) -> Result<PointName> {
+    let archive = &context.archive;
+    let time = now();
+    let rank = confirm(context, meta_lead).await?.unwrap_or(time);
+    if let Some(mark) = last.filter(|name| name.kind == kind) {
+        return Ok(mark);
+    }
+    let mark = PointName::after(last, time, rank + 2 * SKEW_NS, kind);
+    archive.create_folder(folder).await?;
+    archive.put_sealed(&folder.flag(), []).await?;
+    archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
+    Ok(mark)
+}
+
+/// Takes the flag off a folder whose stream `exists`, or that is gone altogether, and ends its mark.
+pub(super) async fn unmark(
+    context: &Context,
+    folder: &Folder,
+    exists: bool,
+    meta_lead: Option<(Place, u64)>,
+) -> Result<()> {
+    let (archive, last) = (&context.archive, last_name(&context.archive, folder).await?);
+    if let Some(mark) = last.filter(|name| matches!(name.kind, PointKind::Deleted | PointKind::Lost)) {
+        if !exists {
+            return Ok(());
+        }
+        confirm(context, meta_lead).await?;
+        // Its rank overrules no point, but a mark that is just being forgotten.
+        let back = PointName::after(last, now(), mark.rank, PointKind::Back);
+        archive.put_sealed(&folder.point(back), []).await?;
+    }
+    archive.delete(&[folder.flag()]).await
+}
+
+/// Returns the time of the confirmation, in a cluster. A meta leader that has been replaced does not know the latest streams.
+async fn confirm(context: &Context, meta_lead: Option<(Place, u64)>) -> Result<Option<Time>> {
+    let Some((place, term)) = meta_lead else { return Ok(None) };
+    ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await.map(Some)
+}
+
+/// No point is ever without its objects, and the mark goes last.
+pub(super) async fn delete(archive: &Archive, folder: &Folder, mark: PointName) -> Result<()> {
+    let points = archive.points(folder).await?.into_iter().filter(|name| *name != mark);
+    archive.delete(&Vec::from_iter(points.map(|name| folder.point(name)))).await?;
+    archive.delete_unfinished(folder, Duration::ZERO).await;
+    let objects = archive.data_names(folder).await?;
+    archive.delete(&Vec::from_iter(objects.into_iter().map(|name| folder.data(name)).chain([folder.anchor()]))).await?;
+    archive.delete(&[folder.flag(), folder.point(mark)]).await
+}
