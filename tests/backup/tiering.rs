@@ -330,6 +330,31 @@ fn a_restore_that_is_larger_than_the_store_waits_for_the_archive() {
 }
 
 #[test]
+fn a_stream_counts_as_lost_if_its_only_volume_goes_back_to_the_middle_of_its_restore() {
+    let (former, archive) = (Archive::directory(), Archive::directory());
+    let mut origin = Origin::start(&former, "");
+    origin.create("S", &json!({}));
+    origin.grow(400);
+    back_up(&origin.server);
+    let tiered = with_backup(&text(&archive, "1h"), &archive);
+    // The restore waits for room.
+    let mut target = Origin::start_with(&tiered.replace("interval: 100ms", "interval: 1h"));
+    let line = format!("restore --server {}", target.server.url());
+    let snapshot = std::thread::scope(|scope| {
+        scope.spawn(|| former.run_slow(&line));
+        wait_until("it is under way", TIMEOUT, || metric(&target.server, "leat_log_published_bytes_total") > 1 << 20);
+        target.server.signal(libc::SIGSTOP);
+        let snapshot = Snapshot::of(&target.server.dir().join("store"));
+        target.server.signal(libc::SIGCONT);
+        target.config.reload(&target.server, &tiered);
+        snapshot
+    });
+    back_up(&target.server);
+    target.restore_volume(&snapshot);
+    assert_eq!(archive.list()[0]["lost"], true);
+}
+
+#[test]
 fn a_restore_that_waits_for_room_outlasts_a_rolling_restart() {
     let (backup, archive) = (Archive::directory(), Archive::directory());
     let mut origin = Origin::start(&backup, "");

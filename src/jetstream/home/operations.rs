@@ -51,6 +51,11 @@ impl Context<'_> {
             let identity = Identity { account, name: config.name, id: standalone_id(created, salt) };
             Deletion::record(self.now, self.store.0, of, &identity);
         }
+        self.remove_stream(of)
+    }
+
+    /// As [`Context::delete_stream`], but what the archives have of the stream stays.
+    pub(super) fn remove_stream(&mut self, of: StreamId) -> Pending {
         self.store.0.delete_stream(self.now, of, &mut EndedRequests::default()).expect(EXISTS)
     }
 

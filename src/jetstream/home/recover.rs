@@ -77,8 +77,9 @@ impl Home {
 
     /// Serves the streams of the accounts that there are now, and no others.
     pub(in crate::jetstream) fn learn_accounts(&mut self, context: &mut Context<'_>, changed: &[AccountNo]) {
+        // The volume may have gone back to the middle of a restore that was completed later.
         for of in std::mem::take(&mut self.unfinished) {
-            context.delete_stream(of);
+            context.remove_stream(of);
         }
         if !std::mem::replace(&mut self.has_started, true) {
             self.streams.assignments.await_members(context.groups, context.now.tick() + CONFIRMATION_TIMEOUT_NS);
