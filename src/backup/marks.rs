@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 
 use super::archive::Archive;
 use super::catalog::REQUESTS_MAX;
@@ -29,7 +29,8 @@ pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<us
         archive.put_sealed(&folder.point(mark), []).await.map(|()| 1)
     };
     let counts = stream::iter([of_backup.all, of_tiers.all].concat()).map(each).buffer_unordered(REQUESTS_MAX);
-    counts.try_fold(0, async |sum, count| Ok(sum + count)).await
+    // One that fails holds up no other.
+    counts.collect::<Vec<_>>().await.into_iter().sum()
 }
 
 pub(super) async fn last_name(archive: &Archive, folder: &Folder) -> Result<Option<PointName>> {
