@@ -29,6 +29,8 @@ const STEPS_MAX: usize = 4;
 const OBJECT_BYTES_MAX: usize = 32 << 20;
 /// A stream that fails is not tried more often.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A step that takes longer is reported before it fails.
+const SLOW_STEP: Duration = Duration::from_secs(60);
 /// A failed read is reported for so long, and while later ones hang. Whoever waits for it tries again sooner.
 const READ_FAILURE_LASTS: Duration = Duration::from_secs(5);
 
@@ -78,6 +80,8 @@ struct Tracked {
     collects_at: Instant,
     /// It is in the queue, or has a step.
     is_busy: bool,
+    /// Of the step under way, until that is reported as slow.
+    step_begun: Option<Instant>,
     failure: Option<(String, Instant)>,
 }
 
@@ -209,6 +213,7 @@ impl Mover<'_> {
                     steps: 0,
                     collects_at: now,
                     is_busy: false,
+                    step_begun: None,
                     failure: None,
                 },
             };
@@ -241,7 +246,7 @@ impl Mover<'_> {
         let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
         let (context, keep, writing) = (self.context.clone(), tracked.led.keep, tracked.writing.clone());
         let first = tracked.folder.clone().map(|folder| (folder, self.witness.clone()));
-        tracked.steps += 1;
+        (tracked.steps, tracked.step_begun) = (tracked.steps + 1, Some(Instant::now()));
         let is_even = tracked.steps.is_multiple_of(2);
         // Garbage that cannot be collected must not keep messages from moving.
         let collects = tracked.has_objects && tracked.collects_at <= Instant::now() && (is_even || !tracked.led.is_due);
@@ -259,6 +264,7 @@ impl Mover<'_> {
     fn end_step(&mut self, (key, outcome): (Key, Result<Done>)) {
         let tracked = self.streams.get_mut(&key).expect("a busy stream stays");
         self.retries.remove(&key);
+        tracked.step_begun = None;
         // Its next leader takes the work over.
         let error = outcome.as_ref().err().filter(|error| **error != Error::Gone);
         let failure = error.map(|error| self.shared.note_failure(format!("{}: {error}", tracked.name)));
@@ -287,6 +293,13 @@ impl Mover<'_> {
     }
 
     fn report(&mut self) {
+        for tracked in self.streams.values_mut() {
+            if tracked.step_begun.take_if(|at| at.elapsed() >= SLOW_STEP).is_some() {
+                let text =
+                    format!("{}: the archive has kept it waiting for {} seconds", tracked.name, SLOW_STEP.as_secs());
+                tracked.failure = Some((self.shared.note_failure(text), Instant::now()));
+            }
+        }
         self.reads.retain(|_, StreamReads { under_way, failure, has_read }| {
             failure.take_if(|(_, at)| at.elapsed() >= READ_FAILURE_LASTS && (*has_read || *under_way == 0));
             *under_way > 0 || failure.is_some()
