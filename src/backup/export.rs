@@ -110,8 +110,7 @@ pub(crate) enum Existing {
     Here,
     Listed {
         version: Version,
-        /// Each with whether it is being restored.
-        streams: Vec<(Identity, bool)>,
+        streams: Vec<Identity>,
     },
     /// As in the version that was known.
     Unchanged,

@@ -1,11 +1,11 @@
 //! Marks the folders of streams that are gone, and deletes them after the retention. The server that knows all streams of a source does
 //! that.
 //!
-//! A stream is *deleted* if it has gone between two listings; if its store or its cluster has [recorded](crate::storage::shared::Deletion)
-//! that; or if it was in the memory of a single server. Any other is *lost*: its folder stays until it is back, or the operator has it
-//! [forgotten](super::forget_lost).
+//! A stream is *deleted* if its store or its cluster has [recorded](crate::storage::shared::Deletion) that. For the backup of a single
+//! server it also is if it was in memory, or has gone between two listings. Any other is *lost*: its folder stays until it is back, or the
+//! operator has it [forgotten](super::forget_lost).
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::iter::repeat;
 use std::rc::Rc;
 use std::time::Instant;
@@ -26,13 +26,10 @@ const LISTINGS: u8 = 2;
 /// Folders that one run deletes. New marks wait for it.
 const DELETIONS_MAX: usize = 256;
 
-/// The folders of streams, each with whether a cluster is restoring it. Such a one may go without a deletion.
-pub(super) type Streams = HashMap<Folder, bool>;
-
 /// What a listing has found out about a source.
 #[derive(Clone)]
 pub(super) struct Inventory {
-    pub(super) existing: Rc<Streams>,
+    pub(super) existing: Rc<HashSet<Folder>>,
     /// The folders are to be listed, although the streams may be the same.
     pub(super) is_audit: bool,
     /// When that listing began, and when the last round did.
@@ -47,7 +44,7 @@ pub(super) struct Inventory {
 pub(super) struct Sweeper {
     /// The last round in which it has looked for suspects, and the streams that there were then.
     round_at: Option<Instant>,
-    existed: Rc<Streams>,
+    existed: Rc<HashSet<Folder>>,
     listings_due: u8,
     /// The next listing makes suspects of the lost streams again.
     reviews_lost: bool,
@@ -65,7 +62,7 @@ struct Suspect {
     due: Instant,
     /// That of [`Sweeper::covered`] when it was found.
     covered: Option<Instant>,
-    /// An earlier listing has had its stream, and not in a restore.
+    /// An earlier listing has had its stream.
     was_seen: bool,
 }
 
@@ -93,7 +90,7 @@ impl Sweeper {
     /// Makes no request unless the existing streams have lately been replaced, a folder expires, or a stream is lost.
     pub(super) async fn run(&mut self, context: &Context, source: &Source, inventory: &Inventory) -> Result<()> {
         let existing = &inventory.existing;
-        self.gone.retain(|folder, _| !existing.contains_key(folder));
+        self.gone.retain(|folder, _| !existing.contains(folder));
         if inventory.is_audit {
             (self.listings_due, self.reviews_lost) = (LISTINGS, true);
         }
@@ -102,7 +99,7 @@ impl Sweeper {
             looked = self.look_at_one_lost(&context.archive).await;
             self.find_suspects(context, source, inventory).await?;
         }
-        self.suspects.retain(|folder, _| !existing.contains_key(folder));
+        self.suspects.retain(|folder, _| !existing.contains(folder));
         let unmarked = self.unmark_returned(context, inventory).await;
         let marked = self.mark_suspects(context, inventory).await;
         self.delete_expired(context, inventory.meta_lead).await.and(marked).and(unmarked).and(looked)
@@ -120,7 +117,7 @@ impl Sweeper {
 
     /// A volume that was restored brings streams back, and their servers may not serve them yet.
     async fn unmark_returned(&mut self, context: &Context, inventory: &Inventory) -> Result<()> {
-        let each = |folder| unmark(context, folder, inventory.existing.contains_key(folder), inventory.meta_lead);
+        let each = |folder| unmark(context, folder, inventory.existing.contains(folder), inventory.meta_lead);
         let outcomes = stream::iter(&self.to_unmark).map(each).buffered(REQUESTS_MAX).collect::<Vec<_>>().await;
         let mut each_outcome = outcomes.iter();
         self.to_unmark.retain(|_| each_outcome.next().is_some_and(Result::is_err));
@@ -132,11 +129,12 @@ impl Sweeper {
         let (archive, &Inventory { listed_at, meta_lead, .. }) = (&context.archive, inventory);
         let due = self.suspects.iter().filter(|(_, suspect)| suspect.due <= listed_at);
         let due = Vec::from_iter(due.map(|(folder, suspect)| (folder.clone(), suspect.was_seen)));
-        let (meta, needs_records) = (meta_lead.map(|(place, _)| place), due.iter().any(|(_, was_seen)| !was_seen));
-        let recorded = if needs_records { export::deletions(&*context.shards, meta).await? } else { HashSet::new() };
+        let meta = meta_lead.map(|(place, _)| place);
+        let recorded = if due.is_empty() { HashSet::new() } else { export::deletions(&*context.shards, meta).await? };
         let each = async |(folder, was_seen): (Folder, bool)| -> Result<_> {
             let last = last_name(archive, &folder).await?;
-            let is_deleted = was_seen
+            // A cluster drops what restored volumes have caught unfinished, and tiering lists no stream without a policy or objects.
+            let is_deleted = was_seen && meta.is_none() && !folder.source.is_of_tiers
                 || last.is_some_and(|name| name.kind == PointKind::Deleted)
                 || recorded.contains(&folder.deletion())
                 || has_nothing_to_keep(archive, &folder, last, meta.is_some()).await?;
@@ -198,19 +196,17 @@ impl Sweeper {
             }
             let Folders { all, marked } = archive.folders(source).await?;
             let folders = HashSet::<Folder>::from_iter(all);
-            self.to_unmark =
-                marked.into_iter().filter(|it| existing.contains_key(it) || !folders.contains(it)).collect();
+            self.to_unmark = marked.into_iter().filter(|it| existing.contains(it) || !folders.contains(it)).collect();
             // The operator may have removed one.
             self.gone.retain(|folder, mark| mark.kind == PointKind::Deleted || folders.contains(folder));
             // The first point of a backup may still be under way. Most streams have no tier.
-            let deleted = self.existed.keys().filter(|folder| !source.is_of_tiers || folders.contains(folder));
+            let deleted = self.existed.iter().filter(|folder| !source.is_of_tiers || folders.contains(folder));
             let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
             let reviews_lost = std::mem::take(&mut self.reviews_lost);
             let is_final = |mark: &PointName| mark.kind == PointKind::Deleted || !reviews_lost;
-            let is_settled = |it| existing.contains_key(it) || self.gone.get(it).is_some_and(is_final);
+            let is_settled = |it| existing.contains(it) || self.gone.get(it).is_some_and(is_final);
             for (folder, due) in all.filter(|(folder, _)| !is_settled(*folder)) {
-                let suspect =
-                    Suspect { due, covered: self.round_at, was_seen: self.existed.get(folder) == Some(&false) };
+                let suspect = Suspect { due, covered: self.round_at, was_seen: self.existed.contains(folder) };
                 self.suspects.entry(folder.clone()).or_insert(suspect);
             }
             self.listings_due -= 1;

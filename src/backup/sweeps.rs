@@ -1,6 +1,6 @@
 //! Runs a [`Sweeper`] for each source of which this server knows all streams.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 
 use super::export::{Existing, Place, SourceState, Version};
 use super::names::{Folder, Source};
-use super::sweeper::{Inventory, Streams, Sweeper};
+use super::sweeper::{Inventory, Sweeper};
 use super::thread::Shared;
 use super::writer::Context;
 use super::{Error, Result, first_and_more};
@@ -23,7 +23,7 @@ pub(super) struct Sweeps {
 #[derive(Default)]
 struct Swept {
     /// `None` while another server knows all streams.
-    existing: Option<Rc<Streams>>,
+    existing: Option<Rc<HashSet<Folder>>>,
     /// What the sweeper has found out holds only while this stays.
     meta_lead: Option<(Place, u64)>,
     /// `None` before its first sweep, and during one.
@@ -72,16 +72,13 @@ impl Sweeps {
                 Existing::Unknown => swept.existing = None,
                 Existing::Unchanged => self.version = version,
                 Existing::Here => {
-                    let folders =
-                        here.iter().filter(|it| it.source == source).map(|it| ((*it).clone(), false)).collect();
+                    let folders = here.iter().filter(|it| it.source == source).map(|it| (*it).clone()).collect();
                     if swept.existing.as_deref() != Some(&folders) {
                         swept.existing = Some(Rc::new(folders));
                     }
                 }
                 Existing::Listed { version, streams } => {
-                    let folders = streams
-                        .iter()
-                        .map(|(it, is_restoring)| (Folder::new(&source, &it.account, &it.name, it.id), *is_restoring));
+                    let folders = streams.iter().map(|it| Folder::new(&source, &it.account, &it.name, it.id));
                     (swept.existing, self.version) = (Some(Rc::new(folders.collect())), Some(version));
                 }
             }

@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 
+use super::Assignment;
 use super::definitions::Usage;
 use super::succession::Phase;
-use super::{Assignment, Origin};
 use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
@@ -180,11 +180,12 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn inventory(&self) -> Inventory<'_> {
-        let stream = |((account, name), id): (&StreamName, &u64)| {
-            let is_restoring = self.assignment(*id).is_some_and(|it| it.origin == Origin::Restoring);
-            (Identity { account: account.clone(), name: name.clone(), id: *id }, is_restoring)
+        let identity = |((account, name), id): (&StreamName, &u64)| Identity {
+            account: account.clone(),
+            name: name.clone(),
+            id: *id,
         };
-        ((self.last_number, self.numbers.len()), Box::new(self.numbers.iter().map(stream)))
+        ((self.last_number, self.numbers.len()), Box::new(self.numbers.iter().map(identity)))
     }
 
     /// Replaces or removes the record of a stream, and returns the old one.

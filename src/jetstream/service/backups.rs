@@ -13,8 +13,8 @@ use crate::storage::replication::Groups;
 use crate::storage::shared::{AssignmentVerdict, ClusterView, Description, Gaps, Identity, SharedLog, Tie};
 use crate::storage::store::Store;
 
-/// The streams of a cluster, each with whether it is being restored, behind something that changes whenever one comes or goes.
-pub(in crate::jetstream) type Inventory<'a> = ((u64, usize), Box<dyn Iterator<Item = (Identity, bool)> + 'a>);
+/// The streams of a cluster, behind something that changes whenever one comes or goes.
+pub(in crate::jetstream) type Inventory<'a> = ((u64, usize), Box<dyn Iterator<Item = Identity> + 'a>);
 
 impl JetStream {
     pub(crate) fn is_standalone(&self) -> bool {

@@ -14,7 +14,8 @@ use crate::storage::store::Store;
 const NEXT_SLOT: LocalValue = LocalValue(b"deleted streams");
 /// What the key of a slot begins with.
 const SLOT: u8 = b'#';
-const SLOTS: u16 = 4096;
+const LOG_SLOTS: u16 = 4096;
+const META_SLOTS: u16 = 32_768;
 
 /// Stands for a stream by its [label](super::label).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -29,14 +30,18 @@ impl Deletion {
     pub(crate) fn record(now: &Clock, store: &mut Store, of: StreamId, stream: &Identity) {
         if store.stream(of).is_some_and(|stream| !stream.config().is_memory()) {
             let set = NEXT_SLOT.set_in(store).unwrap_or_else(|| store.create_set());
-            Self::record_in(now, store, set, stream);
+            Self::record_in(now, store, set, LOG_SLOTS, stream);
         }
     }
 
-    /// The same among the values of a set, or of a replica that leads.
-    pub(super) fn record_in(now: &Clock, store: &mut Store, set: StreamId, Identity { account, name, id }: &Identity) {
+    /// The same for the replica of a meta group that leads.
+    pub(super) fn record_in_meta(now: &Clock, store: &mut Store, meta: StreamId, stream: &Identity) {
+        Self::record_in(now, store, meta, META_SLOTS, stream);
+    }
+
+    fn record_in(now: &Clock, store: &mut Store, set: StreamId, slots: u16, Identity { account, name, id }: &Identity) {
         let slot =
-            store.value(set, NEXT_SLOT.0).and_then(|it| it.try_into().ok()).map_or(0, u16::from_be_bytes) % SLOTS;
+            store.value(set, NEXT_SLOT.0).and_then(|it| it.try_into().ok()).map_or(0, u16::from_be_bytes) % slots;
         let ([high, low], Self(digest)) = (slot.to_be_bytes(), Self::of(&super::label(account, name, *id)));
         for (key, value) in [(NEXT_SLOT.0, &(slot + 1).to_be_bytes()[..]), (&[SLOT, high, low], &digest)] {
             store.put(now, set, key, value, Urgency::RideAlong).expect("the caller has the values");

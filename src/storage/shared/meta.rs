@@ -130,7 +130,7 @@ impl MetaWriter {
 
     /// Comes right before the change that deletes a stream.
     pub(crate) fn record_deletion(self, now: &Clock, log: &mut SharedLog, stream: &Identity) {
-        Deletion::record_in(now, &mut log.store, self.of, stream);
+        Deletion::record_in_meta(now, &mut log.store, self.of, stream);
     }
 
     pub(crate) fn status(self, now: &Clock, log: &SharedLog) -> Option<Status> {
