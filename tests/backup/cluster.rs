@@ -113,7 +113,7 @@ fn a_stream_that_is_deleted_while_no_backup_runs_counts_as_deleted_under_the_nex
     let next = cluster.await_meta_leader();
     wait_until("both are marked", ELECTION, || {
         try_back_up(&cluster[next], &[]);
-        archive.list().iter().all(|stream| stream["deleted"] == true)
+        Vec::from_iter(archive.list().iter().map(|stream| stream["deleted"] == true)) == [true, true]
     });
 }
 

@@ -581,6 +581,14 @@ fn streams_that_a_store_has_lost_do_not_count_as_deleted() {
         assert_eq!(archive.list()[0]["deleted"], true);
         back_up(&origin.server);
         assert_eq!(Metrics::of(&origin.server, "").sum("leat_backup_left_out_streams", ""), 0);
+
+        origin.create("UNSEEN", &json!({}));
+        back_up(&origin.server);
+        origin.api.expect("STREAM.DELETE.UNSEEN", &Value::Null);
+        origin.config.rewrite(&Origin::text(&archive, ""));
+        origin.restart();
+        back_up(&origin.server);
+        assert_eq!(archive.list()[1]["deleted"], true);
     }
 }
 

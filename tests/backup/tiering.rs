@@ -324,6 +324,8 @@ fn a_restore_that_is_larger_than_the_store_waits_for_the_archive() {
     let mut target = Origin::start_with(&text(&archive, "1h").replace("interval: 100ms", "interval: 1s"));
     backup.run(&format!("restore --server {}", target.server.url()), 0);
     assert_delivers(&mut target.api, "S", &json!({}), 1..=700);
+    // The survey that moves these would also begin to copy the objects to another folder.
+    target.grow(20);
     await_archived(&target.server);
     let anchors = super::files_below(archive.dir.path()).into_iter().filter(|path| path.ends_with("anchor"));
     assert_eq!(anchors.count(), 1);
