@@ -61,6 +61,17 @@ impl Origin {
         origin
     }
 
+    /// With 100 messages in `S`, which move to one object. While a stream grows, a slow machine writes many, and merges them.
+    fn with_one_object(tiered: &str) -> Self {
+        let mut origin = Self::start_with("jetstream { store_dir: store }");
+        origin.create("S", &json!({}));
+        origin.grow(100);
+        origin.config.rewrite(tiered);
+        origin.restart();
+        await_archived(&origin.server);
+        origin
+    }
+
     /// Stores the next messages of `S`, each on one of seven subjects.
     fn grow(&mut self, count: u64) {
         let last = self.api.stream_state("S")["last_seq"].as_u64().expect("a number");
@@ -421,9 +432,7 @@ fn without_the_archive_publishers_go_on_and_readers_wait() {
 #[test]
 fn damage_is_found_and_ends_with_a_purge() {
     let archive = Archive::directory();
-    let mut origin = Origin::tiered(&archive, &json!({}));
-    origin.grow(100);
-    await_archived(&origin.server);
+    let mut origin = Origin::with_one_object(&text(&archive, "1h"));
     let path = archive.objects("data").remove(0);
     let mut content = fs::read(&path).unwrap();
     content[100] ^= 1;
@@ -440,13 +449,8 @@ fn damage_is_found_and_ends_with_a_purge() {
 #[test]
 fn a_copy_of_the_store_keeps_its_objects_from_the_original() {
     let archive = Archive::directory();
-    // The messages move in one go. The copy would merge many small objects, and need them no longer.
-    let mut origin = Origin::start_with(&text(&archive, "1h").replace("interval: 100ms", "interval: 1h"));
-    origin.create("S", &json!({}));
-    origin.grow(100);
-    origin.config.rewrite(&text(&archive, "1h"));
-    origin.restart();
-    await_archived(&origin.server);
+    // The copy would merge many small objects, and need them no longer.
+    let mut origin = Origin::with_one_object(&text(&archive, "1h"));
     origin.server.kill();
     let store = origin.config.dir.path().join("copy");
     fs::create_dir(&store).unwrap();
@@ -520,10 +524,7 @@ fn a_leader_that_has_set_its_copy_aside_mixes_no_histories_in_the_backup() {
 #[test]
 fn a_backup_goes_on_beside_a_tier_that_has_lost_what_the_backup_has() {
     let (backup, archive) = (Archive::directory(), Archive::directory());
-    let mut origin = Origin::start_with(&with_backup(&text(&archive, "1h"), &backup));
-    origin.create("S", &json!({}));
-    origin.grow(100);
-    await_archived(&origin.server);
+    let mut origin = Origin::with_one_object(&with_backup(&text(&archive, "1h"), &backup));
     back_up(&origin.server);
     origin.server.kill();
     let first = archive.objects("data").remove(0);
@@ -599,13 +600,7 @@ fn objects_are_smaller_where_memory_is_short() {
 #[test]
 fn gets_with_close_numbers_read_nothing_ahead() {
     let archive = Archive::directory();
-    // So that all is in one object.
-    let mut origin = Origin::start_with("jetstream { store_dir: store }");
-    origin.create("S", &json!({}));
-    origin.grow(100);
-    origin.config.rewrite(&text(&archive, "1h"));
-    origin.restart();
-    await_archived(&origin.server);
+    let mut origin = Origin::with_one_object(&text(&archive, "1h"));
     origin.restart();
     assert_eq!(origin.get(&json!({"seq": 30}))["message"]["seq"], 30);
     assert_eq!(origin.get(&json!({"seq": 35, "next_by_subj": "S.0"}))["message"]["seq"], 35);
