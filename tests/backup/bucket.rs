@@ -13,7 +13,7 @@ use crate::operation::metrics::Metrics;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::scripts::KillOnDrop;
-use crate::support::{TIMEOUT, free_port, http_get, require, wait_until};
+use crate::support::{TIMEOUT, free_port, http_get, require, run_within, wait_until};
 
 const KEY_ID: &str = "the-id-of-the-key";
 const KEY: &str = "the-secret-key";
@@ -137,7 +137,11 @@ fn a_refused_login_shows_no_key_and_a_reload_makes_it_good() {
 #[test]
 fn more_streams_than_a_page_are_found() {
     let (_process, archive) = start();
-    let mut origin = Origin::start(&archive, "interval: 100ms");
+    let mut origin = Origin::start(&archive, "");
     (0..1010).for_each(|nth| origin.create(&format!("S{nth}"), &json!({"storage": "memory"})));
-    wait_until("all are listed", 6 * TIMEOUT, || archive.list().len() == 1010);
+    // Each command makes some thousand requests.
+    let limit = 8 * TIMEOUT;
+    let now = run_within(limit, &["backup", "now", "--server", &format!("SYS:x@{}", origin.server.addr())], &[]);
+    assert_eq!(now.code, Some(0), "{}", now.stderr);
+    assert_eq!(archive.run_within(limit, "backup list", 0).lines().count(), 1010);
 }
