@@ -17,8 +17,8 @@
 //! | `x is dropped`, `x leaves` | The server closes it, whatever it says before; the script closes it. |
 //!
 //! `%id%` is the id of the server, `%hash%` its hash in reply subjects. `%word%` at the end of an expected line takes what
-//! stands there, and stands for that afterwards. Unless they are expected, pings, INFO and the interest of the
-//! server's own services are passed over.
+//! stands there, and stands for that afterwards. Unless they are expected, pings, INFO, events of `$SYS` and the
+//! interest of the server's own services are passed over.
 
 mod peer;
 

@@ -48,6 +48,8 @@ impl Peer {
                 ("PING", "") => self.send(b"PONG\r\n"),
                 ("INFO", _) => passed = format!(" after {line}"),
                 ("RS+" | "RS-" | "LS+" | "LS-", interest) if interest.contains('$') => {}
+                // Events are JSON on one line, and an optimistic gateway gets them at any time.
+                ("RMSG", event) if event.starts_with("$SYS $SYS.") => drop(self.read_through(b'\n', deadline)?),
                 _ => return Err(format!("got {line:?}{passed}")),
             }
         }
