@@ -182,6 +182,10 @@ function lists(cells) {
 }
 
 const browser = await launch(process.env.CLIENT_DIR);
+// The first page has the browser read its files, which is not to count against a case.
+const first = await browser.newPage();
+await first.goto(url, { timeout: 0 });
+await first.close();
 const page = await browser.newPage({ viewport: { width: 1440, height: 900 } });
 const problems = [];
 page.setDefaultTimeout(PATIENCE);

@@ -2,6 +2,7 @@
 //! The cases are in `tests/node/live_page.mjs`.
 
 use std::thread;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -10,18 +11,20 @@ use crate::support::cluster::Cluster;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::node_scripts::node_script;
-use crate::support::scripts::run_case_with;
+use crate::support::scripts::run_case_within;
 use crate::support::{Server, TIMEOUT, require, skip_on_peer, wait_for, wait_until};
 
 /// Names that would do something if they were taken for markup.
 const CLIENT_NAME: &str = "<img src=x onerror=\"document.title='run'\"></td><script>alert(1)</script>";
 const STREAM_NAME: &str = "<h1&amp;\"'";
+/// The first start of a browser reads its files, which takes over a minute from a busy disk. Each wait of a case has a limit of its own.
+const CASE_LIMIT: Duration = Duration::from_secs(300);
 
 fn browse(case: &str, url: &str, expected: &Value, obey: impl FnMut(&str)) {
     if std::env::var_os("CHROMIUM").is_none() {
         require::program("chromium");
     }
-    run_case_with(node_script("live_page.mjs", case, url).arg(expected.to_string()), obey);
+    run_case_within(CASE_LIMIT, node_script("live_page.mjs", case, url).arg(expected.to_string()), obey);
 }
 
 #[test]

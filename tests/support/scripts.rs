@@ -21,7 +21,12 @@ pub(crate) fn run_case(command: &mut Command, server: &mut Server) {
 }
 
 /// The same, where the test knows what to do when it is asked.
-pub(crate) fn run_case_with(command: &mut Command, mut obey: impl FnMut(&str)) {
+pub(crate) fn run_case_with(command: &mut Command, obey: impl FnMut(&str)) {
+    run_case_within(CASE_LIMIT, command, obey);
+}
+
+/// The same with another limit for the whole case.
+pub(crate) fn run_case_within(limit: Duration, command: &mut Command, mut obey: impl FnMut(&str)) {
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = KillOnDrop(child.expect("the client runtime should start"));
     let mut answers = child.0.stdin.take().expect("standard input is piped");
@@ -39,7 +44,7 @@ pub(crate) fn run_case_with(command: &mut Command, mut obey: impl FnMut(&str)) {
         read.map(|_| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     });
 
-    let deadline = Instant::now() + CASE_LIMIT;
+    let deadline = Instant::now() + limit;
     let (mut passed, mut shown) = (false, String::new());
     let in_time = loop {
         match lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
@@ -64,7 +69,7 @@ pub(crate) fn run_case_with(command: &mut Command, mut obey: impl FnMut(&str)) {
     }
     let status = child.0.wait().expect("a child can be waited for");
     shown += &errors.join().expect("reading standard error does not panic");
-    assert!(in_time, "the case has not ended after {CASE_LIMIT:?}\n{shown}");
+    assert!(in_time, "the case has not ended after {limit:?}\n{shown}");
     assert!(passed && status.success(), "the case failed ({status})\n{shown}");
 }
 
