@@ -166,7 +166,7 @@ fn commands_are_understood() {
                     "what is to be done with a store?",
                     "were not provided:\n  <STEP>",
                     "list or send?",
-                    "now, list or verify?",
+                    "now, list, verify or forget?",
                 ];
                 assert!(names.iter().any(|name| error.reason.contains(name)), "{}: {line}: {error}", path.display());
             }
