@@ -66,7 +66,17 @@ pub(super) async fn collect(context: &Context, (shard, place): (usize, Place), o
         archive.put_sealed(&path, object::seal(&path, &content, Some(&vault.key))?).await?;
     }
     archive.delete_unfinished(&vault.folder, ATTEMPT_TIMEOUT).await;
+    remind_of_first_folder(archive, &vault).await;
     Ok(has_objected)
+}
+
+/// It is of another source, so only the operator may delete it.
+async fn remind_of_first_folder(archive: &Archive, Vault { folder, first_folder, .. }: &Vault) {
+    if first_folder != folder && archive.has(&first_folder.anchor()).await == Ok(true) {
+        tracing::warn!(
+            "Tiering: no erasure reaches {first_folder}, which was copied to {folder}; delete it unless a store or volume from before that needs it"
+        );
+    }
 }
 
 /// `None` for a mark that may be meant for any object.

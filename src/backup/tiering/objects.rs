@@ -21,7 +21,8 @@ const RUN_BYTES: usize = 64 << 10;
 pub(super) struct Vault {
     pub(super) folder: Folder,
     pub(super) key: Key,
-    first_folder: Folder,
+    /// Another one if the stream has [joined a cluster](super::relocation).
+    pub(super) first_folder: Folder,
 }
 
 /// One that is being filled.
