@@ -20,7 +20,7 @@ use object_store::{ClientOptions, GetOptions, ObjectStore, ObjectStoreExt as _, 
 use prost::Message as _;
 
 use super::directory::Directory;
-use super::names::{DATA, FLAG, Folder, POINTS, PointName, Source, parse_data};
+use super::names::{DATA, FLAG, Folder, Loss, POINTS, PointName, Source, parse_data};
 use super::object::{self, Key};
 use super::point::{Object, Point};
 use super::{Error, Result};
@@ -52,6 +52,13 @@ pub(super) struct Folders {
     pub(super) all: Vec<Folder>,
     /// Those with a [flag](Folder::flag).
     pub(super) marked: Vec<Folder>,
+}
+
+/// What one listing of a folder's points shows, oldest first.
+pub(super) struct History {
+    /// With those that do not [prevail](super::names::prevailing).
+    pub(super) points: Vec<PointName>,
+    pub(super) losses: Vec<Loss>,
 }
 
 /// See the module.
@@ -281,12 +288,18 @@ impl Archive {
         })
     }
 
-    /// Oldest first, with those that do not [prevail](super::names::prevailing).
-    pub(super) async fn points(&self, folder: &Folder) -> Result<Vec<PointName>> {
+    pub(super) async fn history(&self, folder: &Folder) -> Result<History> {
         let [objects, _] = self.list(&format!("{folder}/{POINTS}")).await?;
-        let mut names = Vec::from_iter(objects.iter().filter_map(|name| PointName::parse(name)));
-        names.sort_unstable();
-        Ok(names)
+        let mut points = Vec::from_iter(objects.iter().filter_map(|name| PointName::parse(name)));
+        let mut losses = Vec::from_iter(objects.iter().filter_map(|name| Loss::parse(name)));
+        points.sort_unstable();
+        losses.sort_unstable();
+        Ok(History { points, losses })
+    }
+
+    /// See [`History::points`].
+    pub(super) async fn points(&self, folder: &Folder) -> Result<Vec<PointName>> {
+        Ok(self.history(folder).await?.points)
     }
 
     pub(super) async fn data_names(&self, folder: &Folder) -> Result<Vec<(Time, u64)>> {

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use futures_util::{StreamExt as _, stream};
 
-use super::archive::Archive;
+use super::archive::{Archive, History};
 use super::names::{Folder, POINTS, PointKind, PointName, Protocol, Source, prevailing};
 use super::point::Point;
 use super::{Error, Result};
@@ -39,6 +39,10 @@ pub(crate) struct Found {
     /// That of its first complete point, and how many of those it has.
     pub(crate) first_time: Time,
     pub(crate) points: usize,
+    /// The times of its earlier points with changes that it has lost since, the latest first.
+    pub(crate) before_losses: Vec<Time>,
+    /// It has lost changes of this point later. The points that came next may have expired.
+    pub(crate) precedes_loss: bool,
     pub(crate) standing: Standing,
     /// The last time up to the chosen one at which it is known to have been there.
     pub(super) seen_at: Time,
@@ -71,11 +75,6 @@ impl Found {
         (&self.folder.source, &self.point.account, &self.point.name)
     }
 
-    /// The time of an earlier point with changes that this one lacks, unless that has expired.
-    pub(crate) fn before_loss(&self) -> Option<Time> {
-        self.point.before_loss.filter(|time| *time >= self.first_time)
-    }
-
     /// Whether its point has been deleted since it was found.
     pub(crate) async fn has_expired(&self, archive: &Archive) -> Result<bool> {
         Ok(archive.points(&self.folder).await?.iter().all(|name| name.time != self.time))
@@ -94,7 +93,8 @@ impl Found {
 
     /// `None` if it was not made yet, or was gone and has left nothing to restore.
     async fn read_once(archive: &Archive, folder: &Folder, at: Time) -> Result<Option<Self>> {
-        let mut names = prevailing(&archive.points(folder).await?);
+        let History { points, losses } = archive.history(folder).await?;
+        let mut names = prevailing(&points);
         if names.is_empty() && !archive.data_names(folder).await?.is_empty() {
             return Err(Error::Missing(format!("{folder}/{POINTS}")));
         }
@@ -112,8 +112,20 @@ impl Found {
         let (point, live) = read_point(archive, folder, name).await?;
         let seen_at = earlier.last().map_or(point.made_at(), |name| name.time);
         let first_time = names.iter().find(is_complete).unwrap_or(&name).time;
-        let (folder, time, points) = (folder.clone(), name.time, names.iter().filter(is_complete).count());
-        Ok((seen_at <= at).then_some(Self { folder, time, point, live, first_time, points, standing, seen_at }))
+        let has_loss = |time| losses.iter().any(|loss| loss.point_time == time);
+        let times = earlier.iter().rev().filter(is_complete).map(|it| it.time).filter(|time| *time < name.time);
+        Ok((seen_at <= at).then(|| Self {
+            folder: folder.clone(),
+            time: name.time,
+            before_losses: times.filter(|time| has_loss(*time) || point.before_loss == Some(*time)).collect(),
+            precedes_loss: has_loss(name.time),
+            point,
+            live,
+            first_time,
+            points: names.iter().filter(is_complete).count(),
+            standing,
+            seen_at,
+        }))
     }
 }
 

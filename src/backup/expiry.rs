@@ -1,63 +1,103 @@
-//! Deletes the points of a stream that were replaced longer ago than the retention, and the objects that only they need.
+//! Deletes the points of a stream that were replaced longer ago than the retention, and the objects that only they need. A point with
+//! a [`Loss`] stays until that has been forgotten for as long.
 //!
-//! Only the *roots* are read: the points that stay, and whose parents do not. Any other has its objects from its parent, or has uploaded
-//! them itself, and then their names are no older than it is.
+//! Only the *roots* are read: the points that stay for a loss, and those that stay while their parents are too old. Any other has its
+//! objects from its parent, or has uploaded them itself, and then their names are younger than that.
 
 use std::collections::HashSet;
 
-use super::archive::{ATTEMPT_TIMEOUT, Archive};
-use super::names::{Folder, PointKind, PointName, prevailing};
+use super::archive::{ATTEMPT_TIMEOUT, Archive, History};
+use super::names::{Folder, Loss, PointKind, PointName, prevailing};
 use super::{Error, Result};
 use crate::base::clock::Time;
 
 /// Points stay longer by up to one of so many parts of the retention, so that several go at once.
 const SLACK_PARTS: i64 = 8;
 
+/// The objects of some points.
+#[derive(Default)]
+struct Needed {
+    names: HashSet<(Time, u64)>,
+    /// That of the last one that is damaged or has another key. It may need any object up to then.
+    unreadable_time: Time,
+}
+
 /// When what was replaced at that time is deleted.
 pub(super) fn due(replaced_at: Time, retention_ns: i64) -> Time {
     replaced_at.saturating_add(retention_ns).saturating_add(retention_ns / SLACK_PARTS)
 }
 
-/// When the first of these points is, all of which prevail.
-pub(super) fn next(names: &[PointName], retention_ns: i64) -> Option<Time> {
-    names.iter().skip(1).find(|name| name.kind == PointKind::Complete).map(|name| due(name.time, retention_ns))
+/// When the first of these losses and points is. All of the points prevail.
+pub(super) fn next(names: &[PointName], losses: &[Loss], retention_ns: i64) -> Option<Time> {
+    let mut successors = names.iter().skip_while(|name| has_loss(name, losses)).skip(1);
+    let replaced_at = successors.find(|name| name.kind == PointKind::Complete).map(|name| name.time);
+    losses.iter().filter_map(|loss| loss.forgotten_at).chain(replaced_at).min().map(|time| due(time, retention_ns))
 }
 
 /// Returns when there is more to do.
 pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention_ns: i64) -> Result<Option<Time>> {
-    let names = archive.points(folder).await?;
-    let is_old = |name: &PointName| name.kind == PointKind::Complete && name.time <= now - retention_ns;
-    let first_kept = prevailing(&names).into_iter().rfind(is_old);
-    let (expired, kept) = names.split_at(names.partition_point(|name| Some(*name) < first_kept));
-    let next_due = next(&prevailing(kept), retention_ns);
-    if expired.is_empty() {
-        return Ok(next_due);
-    }
-    if let Some(needed) = objects_of_roots(archive, folder, kept).await? {
-        let names = archive.data_names(folder).await?;
-        let garbage = names.into_iter().filter(|name| name.0 < kept[0].time && !needed.contains(name));
+    let (History { points, losses }, cutoff) = (archive.history(folder).await?, now - retention_ns);
+    let (expired_losses, losses): (Vec<_>, Vec<_>) =
+        losses.into_iter().partition(|loss| loss.forgotten_at.is_some_and(|time| time <= cutoff));
+    let is_old = |name: &PointName| name.kind == PointKind::Complete && name.time <= cutoff;
+    let first_recent = prevailing(&points).into_iter().rfind(is_old);
+    let (older, recent) = points.split_at(points.partition_point(|name| Some(*name) < first_recent));
+    let (with_loss, expired): (Vec<_>, Vec<_>) = older.iter().partition(|name| has_loss(name, &losses));
+    if !expired.is_empty() {
+        let needed = Needed::by(archive, folder, roots(recent).chain(with_loss)).await?;
+        let is_garbage = |name: &(Time, u64)| name.0 < recent[0].time && !needed.has(name);
+        let garbage = archive.data_names(folder).await?.into_iter().filter(is_garbage);
         archive.delete(&Vec::from_iter(garbage.map(|name| folder.data(name)))).await?;
+        archive.delete_unfinished(folder, ATTEMPT_TIMEOUT).await;
+        // They go behind their objects: it is they that make the next leader finish this.
+        archive.delete(&Vec::from_iter(expired.into_iter().map(|name| folder.point(name)))).await?;
     }
-    archive.delete_unfinished(folder, ATTEMPT_TIMEOUT).await;
-    // They go last: it is they that make the next leader finish this.
-    archive.delete(&Vec::from_iter(expired.iter().map(|name| folder.point(*name)))).await?;
-    Ok(next_due)
+    archive.delete(&Vec::from_iter(expired_losses.into_iter().map(|loss| folder.loss(loss)))).await?;
+    Ok(next(&prevailing(recent), &losses, retention_ns))
 }
 
-/// `None` if one of them is damaged or has another key. Then all objects stay until that has expired too.
-async fn objects_of_roots(
-    archive: &Archive,
-    folder: &Folder,
-    kept: &[PointName],
-) -> Result<Option<HashSet<(Time, u64)>>> {
-    let points = || kept.iter().filter(|name| !name.kind.is_mark());
-    let (times, mut needed) = (HashSet::<Time>::from_iter(points().map(|name| name.time)), HashSet::new());
-    for root in points().filter(|name| !times.contains(&name.parent)) {
-        match archive.point(folder, *root).await {
-            Ok((point, _)) => needed.extend(point.objects().map(|object| object.name())),
-            Err(Error::Damaged(_) | Error::Locked(_)) => return Ok(None),
-            Err(error) => return Err(error),
+fn has_loss(name: &PointName, losses: &[Loss]) -> bool {
+    name.kind == PointKind::Complete && losses.iter().any(|loss| loss.point_time == name.time)
+}
+
+fn roots(names: &[PointName]) -> impl Iterator<Item = PointName> {
+    let points = || names.iter().copied().filter(|name| !name.kind.is_mark());
+    let times = HashSet::<Time>::from_iter(points().map(|name| name.time));
+    points().filter(move |name| !times.contains(&name.parent))
+}
+
+impl Needed {
+    async fn by(archive: &Archive, folder: &Folder, points: impl Iterator<Item = PointName>) -> Result<Self> {
+        let mut needed = Self::default();
+        for name in points {
+            match archive.point(folder, name).await {
+                Ok((point, _)) => needed.names.extend(point.objects().map(|object| object.name())),
+                Err(Error::Damaged(_) | Error::Locked(_)) => {
+                    needed.unreadable_time = needed.unreadable_time.max(name.time);
+                }
+                Err(error) => return Err(error),
+            }
         }
+        Ok(needed)
     }
-    Ok(Some(needed))
+
+    fn has(&self, name: &(Time, u64)) -> bool {
+        name.0 <= self.unreadable_time || self.names.contains(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_with_a_loss_is_due_only_when_that_is_forgotten() {
+        let names = [10, 20, 30].map(|time| PointName { time, rank: time, parent: 0, kind: PointKind::Complete });
+        let loss = |point_time, forgotten_at| Loss { point_time, forgotten_at };
+        assert_eq!(next(&names, &[], 0), Some(20));
+        assert_eq!(next(&names, &[loss(20, None)], 0), Some(20));
+        assert_eq!(next(&names, &[loss(10, None)], 0), Some(30));
+        assert_eq!(next(&names, &[loss(10, None), loss(20, None)], 0), None);
+        assert_eq!(next(&names, &[loss(10, Some(25)), loss(20, None)], 0), Some(25));
+    }
 }

@@ -5,32 +5,47 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 
-use super::archive::Archive;
+use super::archive::{Archive, History};
 use super::catalog::REQUESTS_MAX;
 use super::confirmation::SKEW_NS;
 use super::export::{Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::writer::Context;
-use super::{Error, Result, now};
+use super::{Error, Result, losses, now};
 use crate::base::clock::Time;
 
-/// Lets the lost streams of a source count as deleted, in its backup and in its tiers. Returns how many folders those are.
-pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<usize> {
+/// Counts of folders.
+#[derive(Default)]
+pub(crate) struct Forgotten {
+    pub(crate) lost: u64,
+    pub(crate) with_losses: u64,
+}
+
+/// Lets the lost streams of a source count as deleted, in its backup and in its tiers, and gives up the [`losses`] of all its streams.
+pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<Forgotten> {
     let (of_backup, of_tiers) = (archive.folders(source).await?, archive.folders(&source.of_tiers()).await?);
     if of_backup.all.is_empty() && of_tiers.all.is_empty() {
         return Err(Error::Missing(format!("the source {source}")));
     }
     let each = async |folder: Folder| -> Result<_> {
-        let Some(lost) = last_name(archive, &folder).await?.filter(|name| name.kind == PointKind::Lost) else {
-            return Ok(0);
-        };
-        // With the same rank it is overruled if the stream has just come back, and has written a point.
-        let mark = PointName { time: now().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
-        archive.put_sealed(&folder.point(mark), []).await.map(|()| 1)
+        let history = archive.history(&folder).await?;
+        let lost = prevailing(&history.points).pop().filter(|name| name.kind == PointKind::Lost);
+        if let Some(lost) = lost {
+            // With the same rank it is overruled if the stream has just come back, and has written a point.
+            let mark = PointName { time: now().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
+            archive.put_sealed(&folder.point(mark), []).await?;
+        }
+        Ok((lost.is_some(), losses::forget(archive, &folder, &history.losses).await?))
     };
-    let counts = stream::iter([of_backup.all, of_tiers.all].concat()).map(each).buffer_unordered(REQUESTS_MAX);
+    let outcomes = stream::iter([of_backup.all, of_tiers.all].concat()).map(each).buffer_unordered(REQUESTS_MAX);
+    let mut forgotten = Forgotten::default();
     // One that fails holds up no other.
-    counts.collect::<Vec<_>>().await.into_iter().sum()
+    for outcome in outcomes.collect::<Vec<_>>().await {
+        let (is_lost, has_losses) = outcome?;
+        forgotten.lost += u64::from(is_lost);
+        forgotten.with_losses += u64::from(has_losses);
+    }
+    Ok(forgotten)
 }
 
 pub(super) async fn last_name(archive: &Archive, folder: &Folder) -> Result<Option<PointName>> {
@@ -86,8 +101,9 @@ async fn confirm(context: &Context, meta_lead: Option<(Place, u64)>) -> Result<O
 
 /// No point is ever without its objects, and the mark goes last.
 pub(super) async fn delete(archive: &Archive, folder: &Folder, mark: PointName) -> Result<()> {
-    let points = archive.points(folder).await?.into_iter().filter(|name| *name != mark);
-    archive.delete(&Vec::from_iter(points.map(|name| folder.point(name)))).await?;
+    let History { points, losses } = archive.history(folder).await?;
+    let points = points.into_iter().filter(|name| *name != mark).map(|name| folder.point(name));
+    archive.delete(&Vec::from_iter(points.chain(losses.into_iter().map(|loss| folder.loss(loss))))).await?;
     archive.delete_unfinished(folder, Duration::ZERO).await;
     let objects = archive.data_names(folder).await?;
     archive.delete(&Vec::from_iter(objects.into_iter().map(|name| folder.data(name)).chain([folder.anchor()]))).await?;

@@ -21,6 +21,8 @@
 //!     points/TIME-0-RANK.deleted       empty: the stream was gone at that time
 //!     points/TIME-0-RANK.lost          the same without a deletion: see `sweeper`
 //!     points/TIME-0-RANK.back          empty: a restored volume has brought it back
+//!     points/TIME.loss                 empty: the stream has lost changes that the point of that time has: see `losses`
+//!     points/TIME-FORGOTTEN.loss       the same since the operator has given them up
 //!     data/TIME-RANDOM                 messages, or consumers and sessions; uploaded for the point of that time
 //!   NAME-ID.gone                       empty: that folder may end with `.deleted` or `.lost`
 //! ```
@@ -39,6 +41,7 @@ pub(crate) mod contents;
 mod directory;
 mod expiry;
 pub(crate) mod export;
+mod losses;
 mod marks;
 pub(crate) mod names;
 mod object;
@@ -55,7 +58,7 @@ mod writer;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) use self::marks::forget_lost;
+pub(crate) use self::marks::{Forgotten, forget_lost};
 pub(crate) use self::thread::{Archivers, Duty, Report, Settings, Status};
 use crate::base::clock::Time;
 

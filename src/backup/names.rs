@@ -10,6 +10,7 @@ use crate::storage::shared::{Deletion, label, name_hash};
 pub(super) const POINTS: &str = "points";
 pub(super) const DATA: &str = "data";
 pub(super) const FLAG: &str = ".gone";
+const LOSS: &str = ".loss";
 const TIERS: &str = "tiers-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,6 +54,13 @@ pub(super) enum PointKind {
     Lost,
     /// It is there again.
     Back,
+}
+
+/// A stream has [lost changes](super::losses) that the complete point of that time has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Loss {
+    pub(super) point_time: Time,
+    pub(super) forgotten_at: Option<Time>,
 }
 
 impl Protocol {
@@ -135,6 +143,11 @@ impl Folder {
         format!("{self}/{POINTS}/{:019}-{}{rank}{}", name.time, name.parent, name.kind.suffix())
     }
 
+    pub(super) fn loss(&self, Loss { point_time, forgotten_at }: Loss) -> String {
+        let forgotten_at = forgotten_at.map(|time| format!("-{time}")).unwrap_or_default();
+        format!("{self}/{POINTS}/{point_time:019}{forgotten_at}{LOSS}")
+    }
+
     pub(super) fn data(&self, (time, random): (Time, u64)) -> String {
         format!("{self}/{DATA}/{time:019}-{random:016x}")
     }
@@ -180,13 +193,27 @@ impl PointName {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Back, PointKind::Complete];
         let (numbers, kind) = kinds.into_iter().find_map(|kind| Some((name.strip_suffix(kind.suffix())?, kind)))?;
-        let number = |text: &str| text.parse().ok().filter(|time| *time < Time::MAX / 2);
-        match numbers.split('-').map(number).collect::<Option<Vec<Time>>>()?[..] {
+        match parse_times(numbers)?[..] {
             [time, parent] => Some(Self { time, rank: time, parent, kind }),
             [time, parent, rank] => Some(Self { time, rank, parent, kind }),
             _ => None,
         }
     }
+}
+
+impl Loss {
+    /// The reverse of [`Folder::loss`], for the last part of a path.
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        match parse_times(name.strip_suffix(LOSS)?)?[..] {
+            [point_time] => Some(Self { point_time, forgotten_at: None }),
+            [point_time, forgotten_at] => Some(Self { point_time, forgotten_at: Some(forgotten_at) }),
+            _ => None,
+        }
+    }
+}
+
+fn parse_times(text: &str) -> Option<Vec<Time>> {
+    text.split('-').map(|number| number.parse().ok().filter(|time| *time < Time::MAX / 2)).collect()
 }
 
 /// Those of a folder's names that count, oldest first like `all`. One is *overruled* if an earlier one has a higher rank.
@@ -220,6 +247,16 @@ mod tests {
             assert_eq!(folder.point(name), format!("{folder}/points/{text}"));
         }
         assert_eq!(["20", "20-10-", "20-10-15-5", "20-10.other"].map(PointName::parse), [None; 4]);
+    }
+
+    #[test]
+    fn the_names_of_losses_are_fixed_and_pass_for_no_point() {
+        let folder = Folder::new(&Source::new(Protocol::JetStream, &[1; 8]), "A", "S", 1);
+        for (text, forgotten_at) in [("0000000000000000020.loss", None), ("0000000000000000020-30.loss", Some(30))] {
+            let loss = Loss { point_time: 20, forgotten_at };
+            assert_eq!((Loss::parse(text), PointName::parse(text)), (Some(loss), None));
+            assert_eq!(folder.loss(loss), format!("{folder}/points/{text}"));
+        }
     }
 
     #[test]

@@ -61,6 +61,13 @@ pub(crate) async fn rewind(
         all.bytes += bytes;
         live.extend(&new);
     }
-    let like = |time, point, live| Found { folder: found.folder.clone(), time, point, live, ..*found };
+    let like = |time, point, live| Found {
+        folder: found.folder.clone(),
+        time,
+        point,
+        live,
+        before_losses: found.before_losses.clone(),
+        ..*found
+    };
     Ok(Some(Rewound { items: like(time, point, Live::default()), last_seq, all: like(found.time, all, live) }))
 }

@@ -53,6 +53,8 @@ pub(super) struct Scheduler<'a> {
     unserved: Unserved,
     /// Unserved streams that a full backup has not reached.
     owed_full: HashSet<Folder>,
+    /// The losses of one stream have been forgotten since the last listing, and so have those of the others.
+    has_forgotten: bool,
     listing_failure: Option<String>,
     reported_at: Instant,
     next_audit: Instant,
@@ -78,6 +80,10 @@ struct Tracked {
     failure: Option<String>,
     /// What is left of [`MERGE_PAUSE_STEPS`].
     merge_pause: u32,
+    /// As of its last step: see [`super::losses`].
+    has_losses: bool,
+    /// Its next step looks whether they are forgotten.
+    reviews_losses: bool,
 }
 
 /// For a step.
@@ -87,6 +93,7 @@ struct Order {
     listed: Option<u64>,
     is_full: bool,
     may_merge: bool,
+    reviews_losses: bool,
 }
 
 /// Of a step.
@@ -106,7 +113,7 @@ impl Tracked {
 
     fn has_work(&self, listed_at: Instant) -> bool {
         let has_expired = self.chain.as_ref().and_then(|it| it.expires_at).is_some_and(|at| at <= now());
-        self.is_behind(listed_at) || has_expired || self.failure.is_some()
+        self.is_behind(listed_at) || has_expired || self.reviews_losses || self.failure.is_some()
     }
 
     /// Takes the fingerprint of a listing that has begun at that time.
@@ -136,6 +143,7 @@ impl<'a> Scheduler<'a> {
             leader_lost: Arc::default(),
             unserved: Unserved::default(),
             owed_full: HashSet::new(),
+            has_forgotten: false,
             listing_failure: None,
             reported_at,
             next_audit: reported_at + AUDIT_INTERVAL,
@@ -208,6 +216,7 @@ impl<'a> Scheduler<'a> {
                 || self.unserved.has(folder)
         });
         self.unserved.review(self.shared, all.iter().map(|(stream, it)| (&stream.folder, it)), self.listed_before);
+        self.order_reviews(is_round);
         self.take_streams(all, full_requests > 0);
         self.shared.take_full_requests(full_requests);
         let must_retry = awaits_source || lacks_meta_leader || self.unserved.failure.is_some();
@@ -263,6 +272,16 @@ impl<'a> Scheduler<'a> {
         Ok(!matches!(self.context.archive.find_missing(samples.unwrap_or_default()).await, Ok(Some(_))))
     }
 
+    /// One stream in each round is enough to notice that the operator has forgotten the losses.
+    fn order_reviews(&mut self, is_round: bool) {
+        let with_losses = Vec::from_iter(self.streams.values_mut().filter(|tracked| tracked.has_losses));
+        if std::mem::take(&mut self.has_forgotten) {
+            with_losses.into_iter().for_each(|tracked| tracked.reviews_losses = true);
+        } else if is_round && let Some(tracked) = fastrand::choice(with_losses) {
+            tracked.reviews_losses = true;
+        }
+    }
+
     fn take_streams(&mut self, all: Vec<(Stream, Listed)>, wants_full: bool) {
         let (mut former, listed_at) = (std::mem::take(&mut self.streams), self.listed_at);
         let owed_full = std::mem::take(&mut self.owed_full);
@@ -292,6 +311,8 @@ impl<'a> Scheduler<'a> {
                     was_gone: false,
                     failure: None,
                     merge_pause: 0,
+                    has_losses: false,
+                    reviews_losses: false,
                 },
             };
             tracked.compare(listed_at);
@@ -328,6 +349,7 @@ impl<'a> Scheduler<'a> {
             listed: tracked.is_behind(self.listed_at).then_some(tracked.fingerprint),
             is_full: tracked.wants_full,
             may_merge: tracked.merge_pause == 0,
+            reviews_losses: std::mem::take(&mut tracked.reviews_losses),
         };
         self.retries += usize::from(tracked.failure.is_some());
         self.steps.spawn_local(async move {
@@ -337,11 +359,13 @@ impl<'a> Scheduler<'a> {
         });
     }
 
-    /// Returns how soon a listing is needed, if it has not succeeded.
+    /// Returns how soon a listing is needed, if that is before the next round.
     fn end_step(&mut self, (folder, outcome): (Folder, Outcome)) -> Option<Duration> {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
         self.retries -= usize::from(tracked.failure.is_some());
         tracked.saved = outcome.chain.fingerprint();
+        let had_losses = std::mem::replace(&mut tracked.has_losses, !outcome.chain.losses.is_empty());
+        self.has_forgotten |= had_losses && !tracked.has_losses && outcome.failure.is_none();
         (tracked.chain, tracked.covered) = (Some(outcome.chain), outcome.covered.unwrap_or(tracked.covered));
         let is_gone = outcome.failure == Some(Error::Gone);
         if !std::mem::replace(&mut tracked.was_gone, is_gone) && is_gone {
@@ -356,7 +380,7 @@ impl<'a> Scheduler<'a> {
         tracked.failure = failure.map(|text| self.shared.note_failure(text));
         tracked.is_busy = tracked.failure.is_none() && tracked.is_behind(self.listed_at);
         self.queue.extend(tracked.is_busy.then_some(folder));
-        tracked.failure.is_some().then_some(RETRY_INTERVAL)
+        self.has_forgotten.then_some(POLL_INTERVAL).or(tracked.failure.is_some().then_some(RETRY_INTERVAL))
     }
 
     fn report(&mut self) {
@@ -370,10 +394,14 @@ impl<'a> Scheduler<'a> {
             .flatten()
             .chain(self.sweeps.failures())
             .next();
-        let (pending_streams, left_out_streams) =
-            (behind().count(), self.unserved.count_left_out() + self.sweeps.count_lost());
-        self.shared
-            .report(Progress { covered, pending_streams, left_out_streams, archived_bytes: 0 }, failure.cloned());
+        let progress = Progress {
+            covered,
+            pending_streams: behind().count(),
+            left_out_streams: self.unserved.count_left_out() + self.sweeps.count_lost(),
+            streams_with_losses: self.streams.values().filter(|tracked| tracked.has_losses).count(),
+            archived_bytes: 0,
+        };
+        self.shared.report(progress, failure.cloned());
         self.reported_at = Instant::now();
     }
 }
@@ -396,11 +424,11 @@ fn next_round(interval: Duration) -> Instant {
 async fn step(
     context: &Rc<Context>,
     stream: &Stream,
-    Order { listed, is_full, may_merge }: Order,
+    Order { listed, is_full, may_merge, reviews_losses }: Order,
     outcome: &mut Outcome,
 ) -> Result<()> {
     let chain = &mut outcome.chain;
-    if !chain.is_loaded {
+    if !chain.is_loaded || reviews_losses && chain.losses.is_any_forgotten(&context.archive, &stream.folder).await? {
         chain.load(context, stream).await?;
     }
     if is_full {

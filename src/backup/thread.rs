@@ -66,6 +66,8 @@ pub(crate) struct Report {
     pub(crate) pending_streams: usize,
     /// Those that it keeps and does not serve, or has lost. They have no part in `covered`.
     pub(crate) left_out_streams: usize,
+    /// Those that it leads, and that have [lost changes](super::losses) which the archive keeps.
+    pub(crate) streams_with_losses: usize,
     /// Of tiering: what those streams have in the archive.
     #[serde(skip)]
     pub(crate) archived_bytes: u64,
@@ -108,6 +110,7 @@ pub(super) struct Progress {
     pub(super) covered: Instant,
     pub(super) pending_streams: usize,
     pub(super) left_out_streams: usize,
+    pub(super) streams_with_losses: usize,
     pub(super) archived_bytes: u64,
 }
 
@@ -201,6 +204,7 @@ impl Archiver {
             interval: settings.borrow().options.interval.as_nanos() as u64,
             pending_streams: state.progress.pending_streams,
             left_out_streams: state.progress.left_out_streams,
+            streams_with_losses: state.progress.streams_with_losses,
             archived_bytes: state.progress.archived_bytes,
             requests: shared.traffic.requests.load(Relaxed),
             uploaded_bytes: shared.traffic.uploaded_bytes.load(Relaxed),
@@ -260,7 +264,13 @@ impl Shared {
     fn new(duty: Duty) -> Self {
         let begun = Instant::now();
         let state = State {
-            progress: Progress { covered: begun, pending_streams: 0, left_out_streams: 0, archived_bytes: 0 },
+            progress: Progress {
+                covered: begun,
+                pending_streams: 0,
+                left_out_streams: 0,
+                streams_with_losses: 0,
+                archived_bytes: 0,
+            },
             failure: None,
             failures: 0,
             failed_at: begun,

@@ -15,16 +15,16 @@ use std::time::Instant;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::archive::Archive;
+use super::archive::{Archive, History};
 use super::base::Base;
 use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
+use super::losses::{self, Losses};
 use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
 use super::uploads::{Added, CHUNK_BYTES, Uploads};
 use super::{Error, Result, expiry, now};
 use crate::base::clock::Time;
-use crate::jetstream::api::time::WireTime;
 use crate::storage::shared::{Identity, Item};
 use crate::storage::store::Hold;
 use crate::storage::stream::Live;
@@ -77,6 +77,7 @@ pub(super) struct Chain {
     wants_full: bool,
     /// See [`Point::before_loss`].
     before_loss: Option<Time>,
+    pub(super) losses: Losses,
     /// When one of its points expires.
     pub(super) expires_at: Option<Time>,
 }
@@ -133,7 +134,7 @@ impl Context {
 impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
     pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
-        let all = context.archive.points(&stream.folder).await?;
+        let History { points: all, losses } = context.archive.history(&stream.folder).await?;
         let names = prevailing(&all);
         let last = names.iter().copied().rfind(|name| !name.kind.is_mark());
         if let Some(base) = self.base.take_if(|base| Some(base.name) != last) {
@@ -159,7 +160,8 @@ impl Chain {
         }
         self.newest = names.last().copied();
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
-        (self.expires_at, self.is_loaded) = (expiry::next(&names, context.retention_ns), true);
+        (self.expires_at, self.is_loaded) = (expiry::next(&names, &losses, context.retention_ns), true);
+        self.losses.take_listed(stream, losses);
         Ok(())
     }
 
@@ -257,11 +259,11 @@ impl Chain {
             }
         }
         if let Some(time) = self.complete_at.filter(|_| has_lost) {
-            tracing::warn!(
-                "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
-                describe(&stream.identity),
-                WireTime(Some(time)).text()
-            );
+            if is_memory {
+                losses::warn_of_expiry(stream, time);
+            } else {
+                self.losses.record(archive, stream, time).await?;
+            }
             self.before_loss = Some(time);
         }
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;

@@ -192,6 +192,8 @@ pub(super) fn health(source: &dyn Source, params: &HealthzParams) -> Result<Heal
         let count = Some(report.left_out_streams).filter(|count| *count > 0);
         warnings
             .extend(count.map(|count| format!("{name}: streams that are lost or not served: {count}; see the log")));
+        let count = Some(report.streams_with_losses).filter(|count| *count > 0);
+        warnings.extend(count.map(|count| format!("{name}: streams that have lost changes: {count}; see the log")));
     }
     // What a shard that is too busy to answer has is not missing.
     let examined = if facts.stores && facts.options.jetstream.is_some() {

@@ -4,6 +4,7 @@ mod bucket;
 mod channels;
 mod cluster;
 mod faults;
+mod losses;
 mod moves;
 mod namesakes;
 mod streams;

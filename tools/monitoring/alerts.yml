@@ -149,6 +149,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has lost streams of its archive, or does not serve them; see its log"
+      - alert: LeatChangesLost
+        expr: leat_backup_streams_with_losses > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Streams on {{ $labels.instance }} have lost changes that their backup has; see its log"
       - alert: LeatTieringFails
         expr: leat_tiering_failing == 1
         for: 2m

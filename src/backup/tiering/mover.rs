@@ -321,6 +321,7 @@ impl Mover<'_> {
             covered: Instant::now(),
             pending_streams: self.streams.values().filter(|it| it.led.is_due || it.awaits_relocation).count(),
             left_out_streams: self.sweeps.count_lost(),
+            streams_with_losses: 0,
             archived_bytes: self.streams.values().map(|tracked| tracked.led.archived_bytes).sum(),
         };
         self.shared.report(progress, failure.cloned());

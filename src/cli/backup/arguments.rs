@@ -66,7 +66,7 @@ pub(super) enum Action {
         #[command(flatten)]
         selection: Selection,
     },
-    /// Let the lost streams of a cluster or store count as deleted, so that their backups and tiers expire after the retention
+    /// Give up the streams and changes that a cluster or store has lost, so that their backups and tiers expire after the retention
     #[command(after_help = NOTES)]
     Forget {
         /// That cluster or store, as its log and leat backup list name it

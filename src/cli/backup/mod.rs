@@ -25,11 +25,11 @@ use super::remote::error::{Error, Result};
 use super::remote::{self, printable};
 use super::store_tool::describe::count;
 use super::store_tool::key_of_environment;
-use crate::backup;
 use crate::backup::archive::Archive;
 use crate::backup::catalog::{Catalog, Found, Standing};
 use crate::backup::contents::Contents;
 use crate::backup::names::Protocol;
+use crate::backup::{self, Forgotten};
 use crate::io::disk::encryption::Keys;
 
 /// The bar on a terminal, and a line for each stream.
@@ -51,9 +51,13 @@ pub(super) fn run(Arguments { action }: &Arguments) -> Result<(), String> {
                 show::verify(&archive, &Catalog::read(&archive, &selection.choice()).await?).await
             }
             Action::Forget { source, place } => {
-                let folders = count(backup::forget_lost(&*place.open()?, source).await? as u64, "folder");
+                let Forgotten { lost, with_losses } = backup::forget_lost(&*place.open()?, source).await?;
+                let (folders, streams) = (count(lost, "folder"), count(with_losses, "stream"));
                 // It is done, whether or not anybody reads that.
-                let _ = writeln!(io::stdout(), "{source}: {folders} of lost streams will expire after the retention");
+                let _ = writeln!(
+                    io::stdout(),
+                    "{source}: {folders} of lost streams, and the lost changes of {streams}, will expire after the retention"
+                );
                 Ok(())
             }
         }

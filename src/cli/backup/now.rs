@@ -82,12 +82,19 @@ pub(super) async fn run(login: &Login, is_full: bool) -> Result<()> {
     failures.extend(inactive.iter().map(no_active));
     for Backup { server, asked, uploaded_bytes, ended } in all {
         let name = printable(&server.name);
-        let but = match ended.map_or(0, |report| report.left_out_streams) {
+        let (left_out, with_losses) = ended.map_or((0, 0), |it| (it.left_out_streams, it.streams_with_losses));
+        let but = match left_out {
             0 => String::new(),
             streams => format!(" but for {} that it does not serve or has lost", count(streams as u64, "stream")),
         };
+        let losses = match with_losses {
+            0 => String::new(),
+            streams => format!("; changes of {} are lost: see leat backup list", count(streams as u64, "stream")),
+        };
         match asked {
-            Ok(_) => _ = writeln!(io::stdout(), "{name}: complete{but}, {} written", HumanBytes(uploaded_bytes)),
+            Ok(_) => {
+                _ = writeln!(io::stdout(), "{name}: complete{but}, {} written{losses}", HumanBytes(uploaded_bytes))
+            }
             Err(error) => failures.push(error.about(&name).text),
         }
     }

@@ -35,10 +35,10 @@ pub(super) fn summary(found: &Found) -> String {
 
 /// Empty, or it begins with a semicolon.
 pub(super) fn loss(found: &Found) -> String {
-    found
-        .before_loss()
-        .map(|time| format!("; it has lost changes, which --at {} still has", text(time)))
-        .unwrap_or_default()
+    let later = found.precedes_loss.then(|| "; it has lost changes after this point".to_owned());
+    let earlier =
+        found.before_losses.iter().map(|time| format!("; it has lost changes, which --at {} still has", text(*time)));
+    later.into_iter().chain(earlier).collect()
 }
 
 pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
@@ -49,7 +49,7 @@ pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
                 "messages": live.messages(), "bytes": point.bytes, "last_seq": live.last(), "time": text(found.time),
                 "points": found.points, "first_time": text(found.first_time),
                 "deleted": found.standing == Standing::Deleted, "lost": found.standing == Standing::Lost,
-                "before_loss": found.before_loss().map(text),
+                "before_losses": Vec::from_iter(found.before_losses.iter().copied().map(text)),
             });
             entry.to_string()
         } else {

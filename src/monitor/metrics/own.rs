@@ -111,6 +111,9 @@ const BACKUP_GAUGES: &[Column<Report>] = &[
         it.pending_streams as u64
     }),
     ("leat_backup_left_out_streams", "Streams that are lost, or kept and not served.", |it| it.left_out_streams as u64),
+    ("leat_backup_streams_with_losses", "Streams that have lost changes which the archive keeps.", |it| {
+        it.streams_with_losses as u64
+    }),
     ("leat_backup_failing", "1 while a failure has not been made good.", |it| it.failure.is_some().into()),
 ];
 

@@ -1,0 +1,164 @@
+//! The last point before a stream has lost changes outlasts the retention.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::{Archive, Origin, back_up, files_below, try_back_up};
+use crate::operation::metrics::Metrics;
+use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::{Server, TIMEOUT, wait_until};
+
+const BRIEFLY: &str = "interval: 100ms, retention: 100ms";
+
+impl Archive {
+    fn entry(&self, stream: &str) -> Value {
+        self.list().into_iter().find(|it| it["stream"] == stream && it["deleted"] == false).unwrap_or_default()
+    }
+
+    /// The latest first.
+    fn times_before_losses(&self, stream: &str) -> Vec<String> {
+        serde_json::from_value(self.entry(stream)["before_losses"].take()).expect("a list of times")
+    }
+
+    /// Until the last point has so many messages, and all others have expired but for so many.
+    #[track_caller]
+    fn await_expiry(&self, stream: &str, messages: u64, others: u64) {
+        wait_until("the other points have expired", ELECTION, || {
+            let entry = self.entry(stream);
+            entry["messages"] == messages && entry["points"] == 1 + others
+        });
+    }
+}
+
+#[track_caller]
+fn await_streams_with_losses(server: &Server, count: u64) {
+    wait_until("they are counted", ELECTION, || {
+        Metrics::of(server, "").sum("leat_backup_streams_with_losses", "") == count
+    });
+    let health = server.get("/healthz").body;
+    assert_eq!(health.contains(&format!("streams that have lost changes: {count};")), count > 0, "{health}");
+}
+
+/// `S` has lost its second message with a restored volume.
+fn with_loss() -> (Archive, Origin, Vec<Value>) {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let snapshot = origin.snapshot();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    let whole = origin.contents("S");
+    origin.restore_volume(&snapshot);
+    (archive, origin, whole)
+}
+
+#[test]
+fn a_stream_that_a_new_disk_has_emptied_is_reported_by_each_leader_and_can_be_restored_after_the_retention() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(BRIEFLY));
+    cluster.caller(0).expect("STREAM.CREATE.S", &json!({"name": "S"}));
+    (1..=10).for_each(|nth| _ = cluster.caller(0).store("S", &nth.to_string()));
+    archive.await_expiry("S", 10, 0);
+    let holder = cluster.await_leader("S");
+    cluster.wipe(holder);
+    cluster.restart(holder);
+    await_streams_with_losses(&cluster[holder], 1);
+
+    let (mut caller, next) = (cluster.caller(holder), cluster.others(holder)[0]);
+    caller.expect("STREAM.UPDATE.S", &json!({"name": "S", "num_replicas": 3}));
+    cluster.await_current("S");
+    cluster.make_leader("S", next);
+    caller.store("S", "later");
+    archive.await_expiry("S", 1, 1);
+    await_streams_with_losses(&cluster[next], 1);
+    await_streams_with_losses(&cluster[holder], 0);
+    let time = archive.times_before_losses("S").remove(0);
+    cluster[next].await_stderr(&format!("`leat restore --at {time}` has them until"));
+
+    // A deletion begins the retention anew.
+    for number in 0..3 {
+        let settings = cluster.settings(number);
+        settings.top = settings.top.replace("retention: 100ms", "retention: 1h");
+        cluster.reload(number);
+    }
+    caller.expect("STREAM.DELETE.S", &Value::Null);
+    archive.run_slow(&format!("restore --server {} --account A --stream S --at {time}", cluster[next].url()));
+    let mut caller = cluster.caller(next);
+    let state = caller.expect("STREAM.INFO.S", &Value::Null)["state"].take();
+    assert_eq!(state["messages"], 10);
+    (0..3).for_each(|number| await_streams_with_losses(&cluster[number], 0));
+}
+
+#[test]
+fn each_loss_stays_until_it_is_forgotten_and_for_the_retention_after_that() {
+    let (archive, mut origin, first) = with_loss();
+    origin.create("OTHER", &json!({}));
+    let snapshot = origin.snapshot();
+    ["S", "OTHER"].into_iter().for_each(|subject| origin.fill(subject, 2, 10));
+    back_up(&origin.server);
+    let second = origin.contents("S");
+    origin.restore_volume(&snapshot);
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    origin.fill("S", 4, 10);
+    archive.await_expiry("S", 5, 2);
+    origin.config.rewrite(&Origin::text(&archive, "interval: 100ms"));
+    origin.restart();
+    await_streams_with_losses(&origin.server, 2);
+    assert!(try_back_up(&origin.server, &[]).stdout.contains("changes of 2 streams are lost"));
+
+    assert!(archive.forget().contains("the lost changes of 2 streams"));
+    await_streams_with_losses(&origin.server, 0);
+    assert!(archive.forget().contains("the lost changes of 0 streams"));
+    let times = archive.times_before_losses("S");
+    let restored = times.iter().map(|time| archive.restored(&format!("--stream S --at {time}")).contents("S"));
+    assert_eq!(Vec::from_iter(restored), [second, first]);
+    assert!(archive.run(&format!("backup list --stream S --at {}", times[1]), 0).contains("after this point"));
+
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    wait_until("each has only its last point", TIMEOUT, || archive.objects("points").len() == 2);
+    assert!(!archive.run("backup verify", 0).contains("has lost"));
+}
+
+#[test]
+fn a_point_with_lost_changes_keeps_its_objects_while_it_cannot_be_read_and_no_later_ones() {
+    let (archive, mut origin, whole) = with_loss();
+    let loss = archive.objects("points").into_iter().find(|it| it.extension().is_some_and(|it| it == "loss")).unwrap();
+    let of_its_time = loss.with_extension("").display().to_string() + "-";
+    let point =
+        archive.objects("points").into_iter().find(|it| it.to_string_lossy().starts_with(&of_its_time)).unwrap();
+    let content = fs::read(&point).unwrap();
+    fs::write(&point, "damage").unwrap();
+    let earlier = archive.objects("data");
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    let later = archive.objects("data").into_iter().find(|it| !earlier.contains(it)).unwrap();
+    origin.api.expect("STREAM.PURGE.S", &json!({}));
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    archive.await_expiry("S", 0, 1);
+    assert!(!later.exists());
+    fs::write(&point, content).unwrap();
+    assert_eq!(archive.restored(&format!("--at {}", archive.times_before_losses("S")[0])).contents("S"), whole);
+}
+
+#[test]
+fn lost_changes_expire_with_their_deleted_stream() {
+    let (archive, mut origin, _) = with_loss();
+    await_streams_with_losses(&origin.server, 1);
+    origin.api.expect("STREAM.DELETE.S", &Value::Null);
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    await_streams_with_losses(&origin.server, 0);
+    wait_until("nothing is left", TIMEOUT, || files_below(archive.dir.path()).is_empty());
+}
+
+#[test]
+fn what_a_stream_in_memory_loses_at_a_restart_expires() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(BRIEFLY));
+    cluster.caller(0).expect("STREAM.CREATE.M", &json!({"name": "M", "storage": "memory"}));
+    cluster.caller(0).store("M", "first");
+    archive.await_expiry("M", 1, 0);
+    let holder = cluster.await_leader("M");
+    cluster.restart(holder);
+    cluster[holder].await_stderr("has lost changes that its backup has; until they expire");
+    archive.await_expiry("M", 0, 0);
+    await_streams_with_losses(&cluster[holder], 0);
+}
