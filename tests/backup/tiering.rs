@@ -779,8 +779,11 @@ fn a_stream_that_has_joined_a_cluster_keeps_its_folder_while_an_object_is_missin
     assert_eq!(metric(&cluster[0], "leat_tiering_pending_streams"), 1);
     objects.iter().for_each(|path| fs::rename(path.with_extension("aside"), path).unwrap());
     cluster[0].await_stderr("'A > S' has its objects in");
-    cluster.restart(0);
-    wait_until("the log reminds of the former folder", ELECTION, || cluster[0].stderr().contains("no erasure reaches"));
+    // Other settings make it look for garbage at once.
+    let settings = cluster.settings(0);
+    settings.top = settings.top.replace("retention: 1h", "retention: 2h");
+    cluster.reload(0);
+    cluster[0].await_stderr("no erasure reaches");
     fs::remove_dir_all(objects[0].ancestors().nth(3).unwrap()).unwrap();
     cluster.caller(0).expect("STREAM.UPDATE.S", &json!({"name": "S", "num_replicas": 3}));
     cluster.await_current("S");
