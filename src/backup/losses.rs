@@ -12,37 +12,66 @@ use crate::jetstream::api::time::WireTime;
 
 /// Those of one stream that are not forgotten.
 #[derive(Default)]
-pub(super) struct Losses(Vec<Loss>);
+pub(super) struct Losses {
+    recorded: Vec<Loss>,
+    /// The time of the point of one that is still to be recorded. The stream may hide it by the next attempt.
+    noticed: Option<Time>,
+    /// That of the last one which the log has named.
+    logged: Option<Time>,
+}
 
 impl Losses {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.recorded.is_empty()
     }
 
     /// Takes all that its folder has.
     pub(super) fn take_listed(&mut self, stream: &Stream, mut all: Vec<Loss>) {
         all.retain(|loss| loss.forgotten_at.is_none());
-        if let Some(latest) = all.last().filter(|loss| !self.0.contains(loss)) {
-            warn(stream, latest.point_time);
+        if let Some(latest) = all.last() {
+            self.log(stream, latest.point_time, true);
         }
-        self.0 = all;
+        self.recorded = all;
     }
 
-    /// For the complete point of that time.
-    pub(super) async fn record(&mut self, archive: &Archive, stream: &Stream, point_time: Time) -> Result<()> {
+    /// The stream lacks changes that the complete point of that time has.
+    pub(super) fn notice(&mut self, point_time: Time) {
+        self.noticed = Some(point_time);
+    }
+
+    /// Has to succeed before each point, once its writer is confirmed: a former leader lacks changes too. Returns the time of the point
+    /// of a new loss. A stream in memory is meant to lose its messages at a restart, so nothing is kept of it.
+    pub(super) async fn record(&mut self, archive: &Archive, stream: &Stream, is_memory: bool) -> Result<Option<Time>> {
+        let Some(point_time) = self.noticed else { return Ok(None) };
         let loss = Loss { point_time, forgotten_at: None };
-        if !self.0.contains(&loss) {
+        self.log(stream, point_time, !is_memory);
+        if !is_memory && !self.recorded.contains(&loss) {
             archive.put_sealed(&stream.folder.loss(loss), []).await?;
-            self.0.push(loss);
-            warn(stream, point_time);
+            self.recorded.push(loss);
         }
-        Ok(())
+        Ok(self.noticed.take())
     }
 
     /// The operator forgets all at once, so the oldest tells of the others.
     pub(super) async fn is_any_forgotten(&self, archive: &Archive, folder: &Folder) -> Result<bool> {
-        let Some(oldest) = self.0.first() else { return Ok(false) };
+        let Some(oldest) = self.recorded.first() else { return Ok(false) };
         Ok(!archive.has(&folder.loss(*oldest)).await?)
+    }
+
+    fn log(&mut self, Stream { identity, folder, .. }: &Stream, point_time: Time, is_kept: bool) {
+        if self.logged >= Some(point_time) {
+            return;
+        }
+        self.logged = Some(point_time);
+        let (name, time, source) = (describe(identity), WireTime(Some(point_time)).text(), &folder.source);
+        let until = if is_kept {
+            format!("a retention after you delete the stream or run `leat backup forget ARCHIVE --source {source}`")
+        } else {
+            "they expire".to_owned()
+        };
+        tracing::warn!(
+            "Backup: {name} has lost changes that its backup has; `leat restore --at {time}` has them until {until}"
+        );
     }
 }
 
@@ -55,22 +84,4 @@ pub(super) async fn forget(archive: &Archive, folder: &Folder, all: &[Loss]) -> 
         has_any = true;
     }
     Ok(has_any)
-}
-
-/// For a stream in memory. It is meant to lose its messages at a restart, so nothing is kept.
-pub(super) fn warn_of_expiry(stream: &Stream, point_time: Time) {
-    tracing::warn!(
-        "Backup: {} has lost changes that its backup has; until they expire, `leat restore --at {}` has them",
-        describe(&stream.identity),
-        WireTime(Some(point_time)).text()
-    );
-}
-
-fn warn(stream: &Stream, point_time: Time) {
-    tracing::warn!(
-        "Backup: {} has lost changes that its backup has; `leat restore --at {}` has them until you delete the stream or run `leat backup forget ARCHIVE --source {}`",
-        describe(&stream.identity),
-        WireTime(Some(point_time)).text(),
-        stream.folder.source
-    );
 }

@@ -119,7 +119,7 @@ impl Sweeps {
             && let Some(folders) = first_and_more(lost)
         {
             tracing::warn!(
-                "{}: streams are gone that nobody has deleted, so the archive keeps {folders}; restore what you need, then run `leat backup forget ARCHIVE --source {}`",
+                "{}: streams are gone that nobody has deleted, so the archive keeps {folders}; restore what you need, then run `leat backup forget ARCHIVE --source {}`, which also gives up lost changes",
                 shared.duty.name(),
                 source.name()
             );

@@ -19,7 +19,7 @@ use super::archive::{Archive, History};
 use super::base::Base;
 use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
-use super::losses::{self, Losses};
+use super::losses::Losses;
 use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
 use super::uploads::{Added, CHUNK_BYTES, Uploads};
@@ -245,6 +245,9 @@ impl Chain {
         }
         let begun = Instant::now();
         let Draft { capture, time, last_gap, kept, has_lost } = self.draft(context, stream, may_merge).await?;
+        if let Some(time) = self.complete_at.filter(|_| has_lost) {
+            self.losses.notice(time);
+        }
         let Capture { description, fingerprint, state, live, hold, holder, is_memory, .. } = capture;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
@@ -258,14 +261,7 @@ impl Chain {
                 return Ok(Written { covered: Some(begun), failure: None });
             }
         }
-        if let Some(time) = self.complete_at.filter(|_| has_lost) {
-            if is_memory {
-                losses::warn_of_expiry(stream, time);
-            } else {
-                self.losses.record(archive, stream, time).await?;
-            }
-            self.before_loss = Some(time);
-        }
+        self.before_loss = self.losses.record(archive, stream, is_memory).await?.or(self.before_loss);
         let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
         let time = name.time;
         let mut point = Point {

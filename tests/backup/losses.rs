@@ -1,12 +1,16 @@
 //! The last point before a stream has lost changes outlasts the retention.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::{Value, json};
 
 use super::{Archive, Origin, back_up, files_below, try_back_up};
 use crate::operation::metrics::Metrics;
 use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::config::Config;
+use crate::support::js_api::JsApi;
+use crate::support::sandbox::Sandbox;
 use crate::support::{Server, TIMEOUT, wait_until};
 
 const BRIEFLY: &str = "interval: 100ms, retention: 100ms";
@@ -140,6 +144,32 @@ fn a_point_with_lost_changes_keeps_its_objects_while_it_cannot_be_read_and_no_la
 }
 
 #[test]
+fn a_loss_that_the_archive_refuses_at_first_is_recorded_although_new_messages_hide_it_by_then() {
+    let archive = Archive::directory();
+    let config = Config::new(&Origin::text(&archive, ""));
+    let server =
+        config.server().shards(2).monitor().within(Sandbox { is_unprivileged: true, ..Sandbox::default() }).start();
+    let mut origin = Origin { api: JsApi::new(server.requester()), server, config };
+    origin.create("S", &json!({}));
+    let snapshot = origin.snapshot();
+    origin.fill("S", 2, 10);
+    back_up(&origin.server);
+    let (whole, points) = (origin.contents("S"), archive.objects("points")[0].parent().unwrap().to_owned());
+    origin.server.kill();
+    snapshot.restore(&origin.server.dir().join("store"));
+    fs::set_permissions(&points, fs::Permissions::from_mode(0o500)).unwrap();
+    origin.restart();
+    origin.server.await_stderr("has lost changes that its backup has");
+    origin.server.await_stderr("Backup fails");
+    origin.fill("S", 3, 10);
+    origin.api.expect("STREAM.PURGE.S", &json!({}));
+    fs::set_permissions(&points, fs::Permissions::from_mode(0o700)).unwrap();
+    back_up(&origin.server);
+    await_streams_with_losses(&origin.server, 1);
+    assert_eq!(archive.restored(&format!("--at {}", archive.times_before_losses("S")[0])).contents("S"), whole);
+}
+
+#[test]
 fn lost_changes_expire_with_their_deleted_stream() {
     let (archive, mut origin, _) = with_loss();
     await_streams_with_losses(&origin.server, 1);
@@ -158,7 +188,7 @@ fn what_a_stream_in_memory_loses_at_a_restart_expires() {
     archive.await_expiry("M", 1, 0);
     let holder = cluster.await_leader("M");
     cluster.restart(holder);
-    cluster[holder].await_stderr("has lost changes that its backup has; until they expire");
+    cluster[holder].await_stderr("has them until they expire");
     archive.await_expiry("M", 0, 0);
     await_streams_with_losses(&cluster[holder], 0);
 }
