@@ -37,8 +37,10 @@ pub(super) fn next(names: &[PointName], losses: &[Loss], retention_ns: i64) -> O
 /// Returns when there is more to do.
 pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention_ns: i64) -> Result<Option<Time>> {
     let (History { points, losses }, cutoff) = (archive.history(folder).await?, now - retention_ns);
-    let (expired_losses, losses): (Vec<_>, Vec<_>) =
-        losses.into_iter().partition(|loss| loss.forgotten_at.is_some_and(|time| time <= cutoff));
+    let is_outdated = |loss: &Loss| loss.forgotten_at.is_some_and(|time| time <= cutoff);
+    let given_up = HashSet::<Time>::from_iter(losses.iter().filter(|it| is_outdated(it)).map(|it| it.point_time));
+    let holds = |loss: &Loss| !given_up.contains(&loss.point_time) && points.iter().any(|name| loss.is_of(name));
+    let (losses, expired_losses): (Vec<_>, Vec<_>) = losses.into_iter().partition(holds);
     let is_old = |name: &PointName| name.kind == PointKind::Complete && name.time <= cutoff;
     let first_recent = prevailing(&points).into_iter().rfind(is_old);
     let (older, recent) = points.split_at(points.partition_point(|name| Some(*name) < first_recent));
@@ -52,12 +54,15 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
         // They go behind their objects: it is they that make the next leader finish this.
         archive.delete(&Vec::from_iter(expired.into_iter().map(|name| folder.point(name)))).await?;
     }
-    archive.delete(&Vec::from_iter(expired_losses.into_iter().map(|loss| folder.loss(loss)))).await?;
+    // In their order, or a kill could leave one that counts as not forgotten.
+    for loss in expired_losses {
+        archive.delete(&[folder.loss(loss)]).await?;
+    }
     Ok(next(&prevailing(recent), &losses, retention_ns))
 }
 
 fn has_loss(name: &PointName, losses: &[Loss]) -> bool {
-    name.kind == PointKind::Complete && losses.iter().any(|loss| loss.point_time == name.time)
+    losses.iter().any(|loss| loss.is_of(name))
 }
 
 fn roots(names: &[PointName]) -> impl Iterator<Item = PointName> {

@@ -3,10 +3,10 @@
 //! The next points lack them too, and would let the last one that has them expire. So its leader records a [`Loss`] before it writes the
 //! first of those. That holds until the stream is deleted, or the operator has it [forgotten](super::forget_lost).
 
-use super::Result;
-use super::archive::Archive;
+use super::archive::{Archive, History};
 use super::names::{Folder, Loss};
 use super::writer::{Stream, describe};
+use super::{Error, Result, now};
 use crate::base::clock::Time;
 use crate::jetstream::api::time::WireTime;
 
@@ -25,13 +25,11 @@ impl Losses {
         self.recorded.is_empty()
     }
 
-    /// Takes all that its folder has.
-    pub(super) fn take_listed(&mut self, stream: &Stream, mut all: Vec<Loss>) {
-        all.retain(|loss| loss.forgotten_at.is_none());
-        if let Some(latest) = all.last() {
+    pub(super) fn take_listed(&mut self, stream: &Stream, history: &History) {
+        self.recorded = unforgotten(history);
+        if let Some(latest) = self.recorded.last() {
             self.log(stream, latest.point_time, true);
         }
-        self.recorded = all;
     }
 
     /// The stream lacks changes that the complete point of that time has.
@@ -44,18 +42,20 @@ impl Losses {
     pub(super) async fn record(&mut self, archive: &Archive, stream: &Stream, is_memory: bool) -> Result<Option<Time>> {
         let Some(point_time) = self.noticed else { return Ok(None) };
         let loss = Loss { point_time, forgotten_at: None };
-        self.log(stream, point_time, !is_memory);
         if !is_memory && !self.recorded.contains(&loss) {
-            archive.put_sealed(&stream.folder.loss(loss), []).await?;
+            archive.put_sealed(&stream.folder.loss(loss), []).await.map_err(|error| {
+                let time = WireTime(Some(point_time)).text();
+                Error::Failed(format!("it has lost changes that --at {time} has, and that cannot be recorded: {error}"))
+            })?;
             self.recorded.push(loss);
         }
+        self.log(stream, point_time, !is_memory);
         Ok(self.noticed.take())
     }
 
-    /// The operator forgets all at once, so the oldest tells of the others.
-    pub(super) async fn is_any_forgotten(&self, archive: &Archive, folder: &Folder) -> Result<bool> {
-        let Some(oldest) = self.recorded.first() else { return Ok(false) };
-        Ok(!archive.has(&folder.loss(*oldest)).await?)
+    /// Whether the archive has others by now.
+    pub(super) async fn are_outdated(&self, archive: &Archive, folder: &Folder) -> Result<bool> {
+        Ok(unforgotten(&archive.history(folder).await?) != self.recorded)
     }
 
     fn log(&mut self, Stream { identity, folder, .. }: &Stream, point_time: Time, is_kept: bool) {
@@ -75,13 +75,17 @@ impl Losses {
     }
 }
 
-/// Takes all that a folder has. Returns whether any was not forgotten yet.
-pub(super) async fn forget(archive: &Archive, folder: &Folder, all: &[Loss]) -> Result<bool> {
-    let mut has_any = false;
-    for &loss in all.iter().filter(|loss| loss.forgotten_at.is_none()) {
-        archive.put_sealed(&folder.loss(Loss { forgotten_at: Some(super::now()), ..loss }), []).await?;
-        archive.delete(&[folder.loss(loss)]).await?;
-        has_any = true;
+/// Returns whether the folder had any that was not forgotten yet. It only adds names: a listing could miss both halves of an exchange.
+pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History) -> Result<bool> {
+    let all = unforgotten(history);
+    for &loss in &all {
+        archive.put_sealed(&folder.loss(Loss { forgotten_at: Some(now()), ..loss }), []).await?;
     }
-    Ok(has_any)
+    Ok(!all.is_empty())
+}
+
+/// Oldest first, and without those whose points somebody else has deleted.
+fn unforgotten(History { points, losses }: &History) -> Vec<Loss> {
+    let latest = losses.chunk_by(|one, next| one.point_time == next.point_time).filter_map(<[_]>::last);
+    latest.filter(|loss| loss.forgotten_at.is_none() && points.iter().any(|name| loss.is_of(name))).copied().collect()
 }

@@ -56,7 +56,7 @@ pub(super) enum PointKind {
     Back,
 }
 
-/// A stream has [lost changes](super::losses) that the complete point of that time has.
+/// A stream has [lost changes](super::losses) that the complete point of that time has. One that is forgotten overrides the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Loss {
     pub(super) point_time: Time,
@@ -202,6 +202,10 @@ impl PointName {
 }
 
 impl Loss {
+    pub(super) fn is_of(&self, name: &PointName) -> bool {
+        name.kind == PointKind::Complete && name.time == self.point_time
+    }
+
     /// The reverse of [`Folder::loss`], for the last part of a path.
     pub(super) fn parse(name: &str) -> Option<Self> {
         match parse_times(name.strip_suffix(LOSS)?)?[..] {

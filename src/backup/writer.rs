@@ -15,7 +15,7 @@ use std::time::Instant;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::archive::{Archive, History};
+use super::archive::Archive;
 use super::base::Base;
 use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
@@ -134,11 +134,11 @@ impl Context {
 impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
     pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
-        let History { points: all, losses } = context.archive.history(&stream.folder).await?;
-        let names = prevailing(&all);
+        let history = context.archive.history(&stream.folder).await?;
+        let names = prevailing(&history.points);
         let last = names.iter().copied().rfind(|name| !name.kind.is_mark());
         if let Some(base) = self.base.take_if(|base| Some(base.name) != last) {
-            context.is_doubted.set(context.is_doubted.get() || !all.contains(&base.name));
+            context.is_doubted.set(context.is_doubted.get() || !history.points.contains(&base.name));
         }
         // Its missing objects may have been put back.
         self.base.take_if(|base| !base.is_whole);
@@ -160,8 +160,8 @@ impl Chain {
         }
         self.newest = names.last().copied();
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
-        (self.expires_at, self.is_loaded) = (expiry::next(&names, &losses, context.retention_ns), true);
-        self.losses.take_listed(stream, losses);
+        (self.expires_at, self.is_loaded) = (expiry::next(&names, &history.losses, context.retention_ns), true);
+        self.losses.take_listed(stream, &history);
         Ok(())
     }
 
@@ -313,7 +313,7 @@ impl Chain {
             let _ = archive.delete(&[folder.point(partial)]).await;
         }
         if is_complete && self.newest.is_some() {
-            self.expires_at.get_or_insert(expiry::due(time, context.retention_ns));
+            self.expires_at = self.expires_at.into_iter().chain([expiry::due(time, context.retention_ns)]).min();
         }
         self.has_taken_over |= confirmed_at.is_some();
         self.complete_at = is_complete.then_some(time).or(self.complete_at);

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
@@ -122,13 +123,30 @@ fn each_loss_stays_until_it_is_forgotten_and_for_the_retention_after_that() {
     assert!(!archive.run("backup verify", 0).contains("has lost"));
 }
 
+/// The files of the only loss, and of its point.
+fn loss_and_point(archive: &Archive) -> (PathBuf, PathBuf) {
+    let all = archive.objects("points");
+    let loss = all.iter().find(|it| it.extension().is_some_and(|it| it == "loss")).expect("a loss");
+    let start = format!("{}-", loss.with_extension("").display());
+    (loss.clone(), all.iter().find(|it| it.to_string_lossy().starts_with(&start)).expect("its point").clone())
+}
+
+#[test]
+fn a_loss_ends_when_somebody_else_deletes_its_point() {
+    let (archive, origin, _) = with_loss();
+    await_streams_with_losses(&origin.server, 1);
+    let (loss, point) = loss_and_point(&archive);
+    fs::remove_file(point).unwrap();
+    back_up(&origin.server);
+    await_streams_with_losses(&origin.server, 0);
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    wait_until("it has expired", TIMEOUT, || !loss.exists());
+}
+
 #[test]
 fn a_point_with_lost_changes_keeps_its_objects_while_it_cannot_be_read_and_no_later_ones() {
     let (archive, mut origin, whole) = with_loss();
-    let loss = archive.objects("points").into_iter().find(|it| it.extension().is_some_and(|it| it == "loss")).unwrap();
-    let of_its_time = loss.with_extension("").display().to_string() + "-";
-    let point =
-        archive.objects("points").into_iter().find(|it| it.to_string_lossy().starts_with(&of_its_time)).unwrap();
+    let (_, point) = loss_and_point(&archive);
     let content = fs::read(&point).unwrap();
     fs::write(&point, "damage").unwrap();
     let earlier = archive.objects("data");
@@ -159,8 +177,7 @@ fn a_loss_that_the_archive_refuses_at_first_is_recorded_although_new_messages_hi
     snapshot.restore(&origin.server.dir().join("store"));
     fs::set_permissions(&points, fs::Permissions::from_mode(0o500)).unwrap();
     origin.restart();
-    origin.server.await_stderr("has lost changes that its backup has");
-    origin.server.await_stderr("Backup fails");
+    origin.server.await_stderr("and that cannot be recorded");
     origin.fill("S", 3, 10);
     origin.api.expect("STREAM.PURGE.S", &json!({}));
     fs::set_permissions(&points, fs::Permissions::from_mode(0o700)).unwrap();
