@@ -4,7 +4,7 @@
 //! Only the *roots* are read: the points that stay for a loss, and those that stay while their parents are too old. Any other has its
 //! objects from its parent, or has uploaded them itself, and then their names are younger than that.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::archive::{ATTEMPT_TIMEOUT, Archive, History};
 use super::names::{Folder, Loss, PointKind, PointName, prevailing};
@@ -36,11 +36,13 @@ pub(super) fn next(names: &[PointName], losses: &[Loss], retention_ns: i64) -> O
 
 /// Returns when there is more to do.
 pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention_ns: i64) -> Result<Option<Time>> {
+    // A listing can miss both names of a loss that is being forgotten, but two in a row cannot.
+    let listed_before = archive.history(folder).await?.losses;
     let (History { points, losses }, cutoff) = (archive.history(folder).await?, now - retention_ns);
-    let is_outdated = |loss: &Loss| loss.forgotten_at.is_some_and(|time| time <= cutoff);
-    let given_up = HashSet::<Time>::from_iter(losses.iter().filter(|it| is_outdated(it)).map(|it| it.point_time));
-    let holds = |loss: &Loss| !given_up.contains(&loss.point_time) && points.iter().any(|name| loss.is_of(name));
-    let (losses, expired_losses): (Vec<_>, Vec<_>) = losses.into_iter().partition(holds);
+    let holds =
+        |loss: &Loss| loss.forgotten_at.is_none_or(|time| time > cutoff) && points.iter().any(|name| loss.is_of(name));
+    let (losses, expired_losses): (Vec<_>, Vec<_>) =
+        BTreeSet::from_iter([listed_before, losses].concat()).into_iter().partition(holds);
     let is_old = |name: &PointName| name.kind == PointKind::Complete && name.time <= cutoff;
     let first_recent = prevailing(&points).into_iter().rfind(is_old);
     let (older, recent) = points.split_at(points.partition_point(|name| Some(*name) < first_recent));
@@ -54,10 +56,7 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
         // They go behind their objects: it is they that make the next leader finish this.
         archive.delete(&Vec::from_iter(expired.into_iter().map(|name| folder.point(name)))).await?;
     }
-    // In their order, or a kill could leave one that counts as not forgotten.
-    for loss in expired_losses {
-        archive.delete(&[folder.loss(loss)]).await?;
-    }
+    archive.delete(&Vec::from_iter(expired_losses.into_iter().map(|loss| folder.loss(loss)))).await?;
     Ok(next(&prevailing(recent), &losses, retention_ns))
 }
 

@@ -53,9 +53,10 @@ impl Losses {
         Ok(self.noticed.take())
     }
 
-    /// Whether the archive has others by now.
-    pub(super) async fn are_outdated(&self, archive: &Archive, folder: &Folder) -> Result<bool> {
-        Ok(unforgotten(&archive.history(folder).await?) != self.recorded)
+    /// The operator forgets all at once, so the oldest tells of the others.
+    pub(super) async fn is_any_forgotten(&self, archive: &Archive, folder: &Folder) -> Result<bool> {
+        let Some(oldest) = self.recorded.first() else { return Ok(false) };
+        Ok(!archive.has(&folder.loss(*oldest)).await?)
     }
 
     fn log(&mut self, Stream { identity, folder, .. }: &Stream, point_time: Time, is_kept: bool) {
@@ -75,17 +76,21 @@ impl Losses {
     }
 }
 
-/// Returns whether the folder had any that was not forgotten yet. It only adds names: a listing could miss both halves of an exchange.
+/// Returns whether the folder had any that was not forgotten yet.
 pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History) -> Result<bool> {
     let all = unforgotten(history);
     for &loss in &all {
         archive.put_sealed(&folder.loss(Loss { forgotten_at: Some(now()), ..loss }), []).await?;
+        archive.delete(&[folder.loss(loss)]).await?;
     }
     Ok(!all.is_empty())
 }
 
 /// Oldest first, and without those whose points somebody else has deleted.
 fn unforgotten(History { points, losses }: &History) -> Vec<Loss> {
-    let latest = losses.chunk_by(|one, next| one.point_time == next.point_time).filter_map(<[_]>::last);
-    latest.filter(|loss| loss.forgotten_at.is_none() && points.iter().any(|name| loss.is_of(name))).copied().collect()
+    losses
+        .iter()
+        .filter(|loss| loss.forgotten_at.is_none() && points.iter().any(|name| loss.is_of(name)))
+        .copied()
+        .collect()
 }

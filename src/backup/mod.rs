@@ -22,7 +22,7 @@
 //!     points/TIME-0-RANK.lost          the same without a deletion: see `sweeper`
 //!     points/TIME-0-RANK.back          empty: a restored volume has brought it back
 //!     points/TIME.loss                 empty: the stream has lost changes that the point of that time has: see `losses`
-//!     points/TIME-FORGOTTEN.loss       empty: the operator has given them up at the second time
+//!     points/TIME-FORGOTTEN.loss       takes its place when the operator gives them up
 //!     data/TIME-RANDOM                 messages, or consumers and sessions; uploaded for the point of that time
 //!   NAME-ID.gone                       empty: that folder may end with `.deleted` or `.lost`
 //! ```

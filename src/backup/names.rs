@@ -56,7 +56,7 @@ pub(super) enum PointKind {
     Back,
 }
 
-/// A stream has [lost changes](super::losses) that the complete point of that time has. One that is forgotten overrides the one before.
+/// A stream has [lost changes](super::losses) that the complete point of that time has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Loss {
     pub(super) point_time: Time,

@@ -428,7 +428,7 @@ async fn step(
     outcome: &mut Outcome,
 ) -> Result<()> {
     let chain = &mut outcome.chain;
-    if !chain.is_loaded || reviews_losses && chain.losses.are_outdated(&context.archive, &stream.folder).await? {
+    if !chain.is_loaded || reviews_losses && chain.losses.is_any_forgotten(&context.archive, &stream.folder).await? {
         chain.load(context, stream).await?;
     }
     if is_full {

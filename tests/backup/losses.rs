@@ -132,15 +132,34 @@ fn loss_and_point(archive: &Archive) -> (PathBuf, PathBuf) {
 }
 
 #[test]
+fn a_second_loss_of_one_point_is_not_forgotten_with_the_first() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let snapshot = origin.snapshot();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    let earlier = archive.objects("points");
+    origin.restore_volume(&snapshot);
+    origin.server.kill();
+    // As if the archive had taken no point since.
+    let is_new_point = |path: &PathBuf| !earlier.contains(path) && path.extension().is_none();
+    archive.objects("points").into_iter().filter(is_new_point).for_each(|path| fs::remove_file(path).unwrap());
+    assert!(archive.forget().contains("the lost changes of 1 stream"));
+    origin.restore_volume(&snapshot);
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    origin.fill("S", 2, 10);
+    archive.await_expiry("S", 3, 1);
+    await_streams_with_losses(&origin.server, 1);
+}
+
+#[test]
 fn a_loss_ends_when_somebody_else_deletes_its_point() {
     let (archive, origin, _) = with_loss();
     await_streams_with_losses(&origin.server, 1);
     let (loss, point) = loss_and_point(&archive);
     fs::remove_file(point).unwrap();
-    back_up(&origin.server);
-    await_streams_with_losses(&origin.server, 0);
     origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
     wait_until("it has expired", TIMEOUT, || !loss.exists());
+    await_streams_with_losses(&origin.server, 0);
 }
 
 #[test]
