@@ -443,7 +443,10 @@ async fn step(
     // Also after a failure, which may be for want of room.
     let now = now();
     if chain.expires_at.is_some_and(|at| at <= now) {
-        chain.expires_at = expiry::run(&context.archive, &stream.folder, now, context.retention_ns).await?;
+        match expiry::run(&context.archive, &stream.folder, now, context.retention_ns).await {
+            Ok(next) => chain.expires_at = next,
+            Err(error) => failure = failure.or(Some(error)),
+        }
     }
     failure.map_or(Ok(()), Err)
 }
