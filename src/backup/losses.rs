@@ -25,8 +25,10 @@ impl Losses {
         self.recorded.is_empty()
     }
 
-    pub(super) fn take_listed(&mut self, stream: &Stream, history: &History) {
-        self.recorded = unforgotten(history);
+    /// Leaves out those whose points somebody else has deleted.
+    pub(super) fn take_listed(&mut self, stream: &Stream, History { points, losses }: &History) {
+        self.recorded =
+            unforgotten(losses).filter(|loss| points.iter().any(|name| loss.is_of(name))).copied().collect();
         if let Some(latest) = self.recorded.last() {
             self.log(stream, latest.point_time, true);
         }
@@ -76,21 +78,15 @@ impl Losses {
     }
 }
 
-/// Returns whether the folder had any that was not forgotten yet.
-pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History) -> Result<bool> {
-    let all = unforgotten(history);
-    for &loss in &all {
+/// Takes all that a folder has. Returns whether any was not forgotten yet.
+pub(super) async fn forget(archive: &Archive, folder: &Folder, all: &[Loss]) -> Result<bool> {
+    for &loss in unforgotten(all) {
         archive.put_sealed(&folder.loss(Loss { forgotten_at: Some(now()), ..loss }), []).await?;
         archive.delete(&[folder.loss(loss)]).await?;
     }
-    Ok(!all.is_empty())
+    Ok(unforgotten(all).next().is_some())
 }
 
-/// Oldest first, and without those whose points somebody else has deleted.
-fn unforgotten(History { points, losses }: &History) -> Vec<Loss> {
-    losses
-        .iter()
-        .filter(|loss| loss.forgotten_at.is_none() && points.iter().any(|name| loss.is_of(name)))
-        .copied()
-        .collect()
+fn unforgotten(all: &[Loss]) -> impl Iterator<Item = &Loss> {
+    all.iter().filter(|loss| loss.forgotten_at.is_none())
 }

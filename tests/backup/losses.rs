@@ -123,12 +123,12 @@ fn each_loss_stays_until_it_is_forgotten_and_for_the_retention_after_that() {
     assert!(!archive.run("backup verify", 0).contains("has lost"));
 }
 
-/// The files of the only loss, and of its point.
-fn loss_and_point(archive: &Archive) -> (PathBuf, PathBuf) {
+/// Its file, where there is only one.
+fn point_with_loss(archive: &Archive) -> PathBuf {
     let all = archive.objects("points");
     let loss = all.iter().find(|it| it.extension().is_some_and(|it| it == "loss")).expect("a loss");
     let start = format!("{}-", loss.with_extension("").display());
-    (loss.clone(), all.iter().find(|it| it.to_string_lossy().starts_with(&start)).expect("its point").clone())
+    all.iter().find(|it| it.to_string_lossy().starts_with(&start)).expect("its point").clone()
 }
 
 #[test]
@@ -152,20 +152,24 @@ fn a_second_loss_of_one_point_is_not_forgotten_with_the_first() {
 }
 
 #[test]
-fn a_loss_ends_when_somebody_else_deletes_its_point() {
-    let (archive, origin, _) = with_loss();
-    await_streams_with_losses(&origin.server, 1);
-    let (loss, point) = loss_and_point(&archive);
-    fs::remove_file(point).unwrap();
-    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
-    wait_until("it has expired", TIMEOUT, || !loss.exists());
-    await_streams_with_losses(&origin.server, 0);
+fn a_loss_whose_point_somebody_else_has_deleted_ends_with_a_forget_or_a_restart() {
+    let endings: [fn(&Archive, &mut Origin); 2] = [|archive, _| _ = archive.forget(), |_, origin| origin.restart()];
+    for end in endings {
+        let (archive, mut origin, _) = with_loss();
+        await_streams_with_losses(&origin.server, 1);
+        fs::remove_file(point_with_loss(&archive)).unwrap();
+        end(&archive, &mut origin);
+        back_up(&origin.server);
+        await_streams_with_losses(&origin.server, 0);
+        origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+        wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
+    }
 }
 
 #[test]
 fn a_point_with_lost_changes_keeps_its_objects_while_it_cannot_be_read_and_no_later_ones() {
     let (archive, mut origin, whole) = with_loss();
-    let (_, point) = loss_and_point(&archive);
+    let point = point_with_loss(&archive);
     let content = fs::read(&point).unwrap();
     fs::write(&point, "damage").unwrap();
     let earlier = archive.objects("data");
