@@ -112,13 +112,14 @@ impl Found {
         let (point, live) = read_point(archive, folder, name).await?;
         let seen_at = earlier.last().map_or(point.made_at(), |name| name.time);
         let first_time = names.iter().find(is_complete).unwrap_or(&name).time;
-        let has_loss = |time| losses.iter().any(|loss| loss.point_time == time);
-        let times = earlier.iter().rev().filter(is_complete).map(|it| it.time).filter(|time| *time < name.time);
+        let before = earlier.iter().rev().filter(is_complete).filter(|it| it.time < name.time);
+        let before_losses = before.filter(|it| it.has_loss(&losses) || point.before_loss == Some(it.time));
+        let before_losses = before_losses.map(|it| it.time).collect();
         Ok((seen_at <= at).then(|| Self {
             folder: folder.clone(),
             time: name.time,
-            before_losses: times.filter(|time| has_loss(*time) || point.before_loss == Some(*time)).collect(),
-            precedes_loss: has_loss(name.time),
+            before_losses,
+            precedes_loss: name.has_loss(&losses),
             point,
             live,
             first_time,

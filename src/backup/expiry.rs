@@ -29,7 +29,7 @@ pub(super) fn due(replaced_at: Time, retention_ns: i64) -> Time {
 
 /// When the first of these losses and points is. All of the points prevail.
 pub(super) fn next(names: &[PointName], losses: &[Loss], retention_ns: i64) -> Option<Time> {
-    let mut successors = names.iter().skip_while(|name| has_loss(name, losses)).skip(1);
+    let mut successors = names.iter().skip_while(|name| name.has_loss(losses)).skip(1);
     let replaced_at = successors.find(|name| name.kind == PointKind::Complete).map(|name| name.time);
     losses.iter().filter_map(|loss| loss.forgotten_at).chain(replaced_at).min().map(|time| due(time, retention_ns))
 }
@@ -39,14 +39,13 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
     // A listing can miss both names of a loss that is being forgotten, but two in a row cannot.
     let listed_before = archive.history(folder).await?.losses;
     let (History { points, losses }, cutoff) = (archive.history(folder).await?, now - retention_ns);
-    let holds =
-        |loss: &Loss| loss.forgotten_at.is_none_or(|time| time > cutoff) && points.iter().any(|name| loss.is_of(name));
+    let holds = |loss: &Loss| loss.forgotten_at.is_none_or(|time| time > cutoff) && loss.has_point(&points);
     let (losses, expired_losses): (Vec<_>, Vec<_>) =
         BTreeSet::from_iter([listed_before, losses].concat()).into_iter().partition(holds);
     let is_old = |name: &PointName| name.kind == PointKind::Complete && name.time <= cutoff;
     let first_recent = prevailing(&points).into_iter().rfind(is_old);
     let (older, recent) = points.split_at(points.partition_point(|name| Some(*name) < first_recent));
-    let (with_loss, expired): (Vec<_>, Vec<_>) = older.iter().partition(|name| has_loss(name, &losses));
+    let (with_loss, expired): (Vec<_>, Vec<_>) = older.iter().partition(|name| name.has_loss(&losses));
     if !expired.is_empty() {
         let needed = Needed::by(archive, folder, roots(recent).chain(with_loss)).await?;
         let is_garbage = |name: &(Time, u64)| name.0 < recent[0].time && !needed.has(name);
@@ -58,10 +57,6 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
     }
     archive.delete(&Vec::from_iter(expired_losses.into_iter().map(|loss| folder.loss(loss)))).await?;
     Ok(next(&prevailing(recent), &losses, retention_ns))
-}
-
-fn has_loss(name: &PointName, losses: &[Loss]) -> bool {
-    losses.iter().any(|loss| loss.is_of(name))
 }
 
 fn roots(names: &[PointName]) -> impl Iterator<Item = PointName> {

@@ -27,8 +27,7 @@ impl Losses {
 
     /// Leaves out those whose points somebody else has deleted.
     pub(super) fn take_listed(&mut self, stream: &Stream, History { points, losses }: &History) {
-        self.recorded =
-            unforgotten(losses).filter(|loss| points.iter().any(|name| loss.is_of(name))).copied().collect();
+        self.recorded = unforgotten(losses).filter(|loss| loss.has_point(points)).copied().collect();
         if let Some(latest) = self.recorded.last() {
             self.log(stream, latest.point_time, true);
         }

@@ -189,6 +189,10 @@ impl PointName {
         Self { time: time.max(time_min), rank: rank.max(rank_min), parent: 0, kind }
     }
 
+    pub(super) fn has_loss(&self, losses: &[Loss]) -> bool {
+        self.kind == PointKind::Complete && losses.iter().any(|loss| loss.point_time == self.time)
+    }
+
     /// The reverse of [`Folder::point`], for the last part of a path.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Back, PointKind::Complete];
@@ -202,8 +206,9 @@ impl PointName {
 }
 
 impl Loss {
-    pub(super) fn is_of(&self, name: &PointName) -> bool {
-        name.kind == PointKind::Complete && name.time == self.point_time
+    /// Somebody else may have deleted it.
+    pub(super) fn has_point(&self, points: &[PointName]) -> bool {
+        points.iter().any(|name| name.has_loss(&[*self]))
     }
 
     /// The reverse of [`Folder::loss`], for the last part of a path.
