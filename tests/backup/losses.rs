@@ -42,7 +42,8 @@ fn await_streams_with_losses(server: &Server, count: u64) {
         Metrics::of(server, "").sum("leat_backup_streams_with_losses", "") == count
     });
     let health = server.get("/healthz").body;
-    assert_eq!(health.contains(&format!("streams that have lost changes: {count};")), count > 0, "{health}");
+    let warned = health.split_once("streams that have lost changes: ").and_then(|(_, rest)| rest.split(';').next());
+    assert_eq!(warned, (count > 0).then(|| count.to_string()).as_deref(), "{health}");
 }
 
 /// `S` has lost its second message with a restored volume.
