@@ -1,15 +1,16 @@
 //! The point that the next one builds on, and how it relates to the stream as that is now.
 
 use std::collections::HashSet;
+use std::ops::RangeInclusive;
 
-use super::export::{AnchorQuery, Capture, read_message};
+use super::export::{AnchorQuery, Capture, Outline, read_message};
 use super::names::{Folder, PointKind, PointName};
 use super::point::Point;
 use super::writer::Context;
 use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::Reader;
-use crate::storage::shared::Gaps;
+use crate::storage::store::Watermark;
 use crate::storage::stream::{Live, Stamp};
 
 pub(super) struct Base {
@@ -17,6 +18,8 @@ pub(super) struct Base {
     pub(super) point: Point,
     pub(super) live: Live,
     kinship: Kinship,
+    /// That which the stream must have. `None` if this leader could not record it; the next one cannot tell that from a loss.
+    watermark: Option<Watermark>,
     /// Otherwise `point` has only those of its objects that the archive still has.
     pub(super) is_whole: bool,
 }
@@ -29,31 +32,32 @@ enum Kinship {
     Known,
     /// The numbers allow it.
     Possible,
-    /// The stream lacks numbers of the point, or has messages that were gone there. Its fingerprint may be the same nevertheless.
-    Excluded,
+    /// The stream lacks the watermark or numbers of the point, or has messages that were gone there. Its fingerprint may be the same
+    /// nevertheless.
+    Doubtful,
 }
 
 impl Base {
-    pub(super) fn written(name: PointName, point: Point, live: Live) -> Self {
-        Self { name, point, live, kinship: Kinship::Known, is_whole: true }
+    pub(super) fn written(name: PointName, point: Point, live: Live, watermark: Option<Watermark>) -> Self {
+        Self { name, point, live, kinship: Kinship::Known, watermark, is_whole: true }
     }
 
-    /// With what [`Task::Live`](super::export::Task::Live) says of the stream.
-    pub(super) fn read(name: PointName, point: Point, live: Live, (present, last_time): (Live, Option<Time>)) -> Self {
-        let kinship = if !present.may_follow(&live) {
-            Kinship::Excluded
-        } else if (present.last(), last_time) == (live.last(), point.last_time) {
+    pub(super) fn read(name: PointName, point: Point, live: Live, present: &Outline) -> Self {
+        let watermark = Watermark { series: point.series, time: name.time };
+        let kinship = if !present.live.may_follow(&live) || !present.watermarks.covers(watermark) {
+            Kinship::Doubtful
+        } else if (present.live.last(), present.last_time) == (live.last(), point.last_time) {
             Kinship::Known
         } else {
             Kinship::Possible
         };
-        Self { name, point, live, kinship, is_whole: true }
+        Self { name, point, live, kinship, watermark: Some(watermark), is_whole: true }
     }
 
     /// A stream that is listed with it needs no point.
     pub(super) fn fingerprint(&self) -> Option<u64> {
         let is_complete = self.name.kind == PointKind::Complete && self.is_whole;
-        (is_complete && self.kinship != Kinship::Excluded).then_some(self.point.fingerprint)
+        (is_complete && self.kinship != Kinship::Doubtful).then_some(self.point.fingerprint)
     }
 
     /// Forgets the objects with other names, so that the next point has their contents again. Returns how many those are.
@@ -76,11 +80,19 @@ impl Base {
         AnchorQuery { upto, is_required: self.kinship != Kinship::Known }
     }
 
-    /// Whether it has messages that the stream lacks, and may not have removed.
-    pub(super) fn has_lost(&self, Capture { damaged, live, .. }: &Capture, gaps: &Gaps) -> bool {
-        let passed_over = gaps.first_after(self.point.last_gap).map(|first| first..=self.live.last());
-        let passed_over = passed_over.filter(|seqs| !seqs.is_empty());
-        damaged.iter().chain(&passed_over).any(|seqs| self.live.count(seqs.clone()) > live.count(seqs.clone()))
+    /// Whether it may have changes that the stream lacks, given [`Base::leads_to`]. What a stream without the watermark lacks may have
+    /// been removed since, or lost: nothing tells which.
+    pub(super) fn has_lost(&self, follows: &Result<bool>, capture: &Capture) -> bool {
+        let lacks_any = |seqs: RangeInclusive<u64>| self.live.count(seqs.clone()) > capture.live.count(seqs);
+        let has_all = || {
+            *follows == Ok(true)
+                && !lacks_any(1..=self.live.last())
+                && self.point.config == capture.description.config
+                && self.point.items_fingerprint == capture.items_fingerprint
+        };
+        *follows == Ok(false)
+            || capture.damaged.iter().cloned().any(lacks_any)
+            || self.watermark.is_some_and(|own| !capture.watermarks.covers(own)) && !has_all()
     }
 
     /// Whether the stream has come from here.

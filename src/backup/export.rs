@@ -18,8 +18,8 @@ use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use crate::storage::log::{Message, StreamId};
-use crate::storage::shared::{AssignmentVerdict, ClusterView, Deletion, Description, Gaps, Identity, Item, Tie};
-use crate::storage::store::Hold;
+use crate::storage::shared::{AssignmentVerdict, ClusterView, Deletion, Description, Identity, Item, Tie};
+use crate::storage::store::{Hold, Watermark, Watermarks};
 use crate::storage::stream::{Live, Stamp, State};
 
 /// A stream may have to commit or read first.
@@ -55,16 +55,15 @@ pub(crate) enum Task {
         anchor: AnchorQuery,
         answer: Answer<Capture>,
     },
-    /// Which messages it has, and the time of its last number, without a read.
-    Live(Place, Answer<(Live, Option<Time>)>),
+    Outline(Place, Answer<Outline>),
     /// Fails unless a majority still follows the leader of that term, or the stream still has no group. Has the time of the question.
     Confirm(Place, Option<u64>, Answer<Time>),
     /// For the first shard, about a stream of JetStream.
     CheckAssignment(Identity, oneshot::Sender<AssignmentVerdict>),
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
-    /// Likewise, they cover all numbers that it has passed over.
-    Gaps(Place, Answer<Gaps>),
+    /// Has the leader of that term commit it. Gives it back if that has worked: a log that is full or fails does not hold the backup up.
+    SetWatermark(Place, Option<u64>, Watermark, Answer<Option<Watermark>>),
     /// Appends the next of the held messages with these numbers to those that are given.
     Read(Place, Hold, RangeInclusive<u64>, Messages, Answer<Slice>),
     Tier(TierTask),
@@ -133,16 +132,27 @@ pub(crate) struct Listed {
     pub(crate) has_lost_quorum: bool,
 }
 
-/// A stream at one moment. Its description and its fingerprint are from just before, so that no consumer is ahead of the messages.
+/// What a stream tells of its history without a read.
+#[derive(Debug)]
+pub(crate) struct Outline {
+    pub(crate) live: Live,
+    pub(crate) last_time: Option<Time>,
+    pub(crate) watermarks: Watermarks,
+}
+
+/// A stream at one moment. Its description and its fingerprints are from just before, so that no consumer is ahead of the messages.
 #[derive(Debug)]
 pub(crate) struct Capture {
     pub(crate) description: Description,
     pub(crate) fingerprint: u64,
+    /// The part of it that stands for its consumers and sessions.
+    pub(crate) items_fingerprint: u64,
     /// Stands for the servers that vote in a stream of a cluster of JetStream. It is part of the fingerprint.
     pub(crate) holder: Option<u64>,
     pub(crate) is_memory: bool,
     pub(crate) state: State,
     pub(crate) live: Live,
+    pub(crate) watermarks: Watermarks,
     /// The numbers that have left it because their messages were damaged.
     pub(crate) damaged: Vec<RangeInclusive<u64>>,
     /// A message whose time shows whether its number was given again.

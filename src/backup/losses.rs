@@ -2,9 +2,12 @@
 //!
 //! The next points lack them too, and would let the last one that has them expire. So its leader records a [`Loss`] before it writes the
 //! first of those. That holds until the stream is deleted, or the operator has it [forgotten](super::forget_lost).
+//!
+//! Such a stream lacks the [`Watermark`](crate::storage::store::Watermark) of its last point. It gets the next one only behind that record,
+//! so neither new messages nor a restart can hide the loss until then.
 
 use super::archive::{Archive, History};
-use super::names::{Folder, Loss};
+use super::names::{Folder, Loss, PointKind, prevailing};
 use super::writer::{Stream, describe};
 use super::{Error, Result, now};
 use crate::base::clock::Time;
@@ -14,8 +17,6 @@ use crate::jetstream::api::time::WireTime;
 #[derive(Default)]
 pub(super) struct Losses {
     recorded: Vec<Loss>,
-    /// The time of the point of one that is still to be recorded. The stream may hide it by the next attempt.
-    noticed: Option<Time>,
     /// That of the last one which the log has named.
     logged: Option<Time>,
 }
@@ -33,25 +34,51 @@ impl Losses {
         }
     }
 
-    /// The stream lacks changes that the complete point of that time has.
-    pub(super) fn notice(&mut self, point_time: Time) {
-        self.noticed = Some(point_time);
+    /// The time of the point of the last one.
+    pub(super) fn latest(&self) -> Option<Time> {
+        self.recorded.iter().map(|loss| loss.point_time).max()
     }
 
-    /// Has to succeed before each point, once its writer is confirmed: a former leader lacks changes too. Returns the time of the point
-    /// of a new loss. A stream in memory is meant to lose its messages at a restart, so nothing is kept of it.
-    pub(super) async fn record(&mut self, archive: &Archive, stream: &Stream, is_memory: bool) -> Result<Option<Time>> {
-        let Some(point_time) = self.noticed else { return Ok(None) };
-        let loss = Loss { point_time, forgotten_at: None };
-        if !is_memory && !self.recorded.contains(&loss) {
-            archive.put_sealed(&stream.folder.loss(loss), []).await.map_err(|error| {
-                let time = WireTime(Some(point_time)).text();
+    /// The stream lacks changes that the complete point of that time has. Its writer has to be confirmed: a former leader lacks changes
+    /// too. A stream in memory is meant to lose its messages at a restart, so nothing is kept of it.
+    pub(super) async fn record(
+        &mut self,
+        archive: &Archive,
+        stream: &Stream,
+        time: Time,
+        is_memory: bool,
+    ) -> Result<()> {
+        let point_time = if is_memory {
+            time
+        } else {
+            self.keep(archive, &stream.folder, time).await.map_err(|error| {
+                let time = WireTime(Some(time)).text();
                 Error::Failed(format!("it has lost changes that --at {time} has, and that cannot be recorded: {error}"))
-            })?;
-            self.recorded.push(loss);
-        }
+            })?
+        };
         self.log(stream, point_time, !is_memory);
-        Ok(self.noticed.take())
+        Ok(())
+    }
+
+    /// Keeps the point of that time, and if that is damaged the last one before that is not. Returns the time of the one to restore.
+    async fn keep(&mut self, archive: &Archive, folder: &Folder, time: Time) -> Result<Time> {
+        let mut sound_time = time;
+        let names = prevailing(&archive.history(folder).await?.points);
+        for name in names.into_iter().rev().filter(|name| name.kind == PointKind::Complete && name.time <= time) {
+            match archive.point(folder, name).await {
+                Err(error @ Error::Failed(_)) => return Err(error),
+                Err(Error::Damaged(_) | Error::Missing(_)) => continue,
+                _ => sound_time = name.time,
+            }
+            break;
+        }
+        for loss in [sound_time, time].map(|point_time| Loss { point_time, forgotten_at: None }) {
+            if !self.recorded.contains(&loss) {
+                archive.put_sealed(&folder.loss(loss), []).await?;
+                self.recorded.push(loss);
+            }
+        }
+        Ok(sound_time)
     }
 
     /// The operator forgets all at once, so the oldest tells of the others.

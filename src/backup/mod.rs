@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A shard only captures a stream at one moment and copies messages out ([`export`]). Compression, encryption and all requests are the
-//! work of one thread, so no acknowledgement waits for the archive. Nothing about it is recorded in the store: after a start or an
-//! election, the leader reads where the backup of a stream stands.
+//! work of one thread, so no acknowledgement waits for the archive. After a start or an election, the leader reads where the backup of a
+//! stream stands. The store records only the time of the last point, to find [`losses`].
 //!
 //! [`tiering`] has a second such thread, and shares the way to the shards and to the archive.
 //!

@@ -60,9 +60,6 @@ pub(crate) struct Point {
     /// See [`Description::since`](crate::storage::shared::Description::since).
     #[prost(int64, optional, tag = 14)]
     pub(super) since: Option<Time>,
-    /// See [`Gaps::last_id`](crate::storage::shared::Gaps::last_id).
-    #[prost(sfixed64, optional, tag = 15)]
-    pub(super) last_gap: Option<Time>,
     /// Of a partial point of a full backup: the chunks from this number on are still to be written again.
     #[prost(uint64, optional, tag = 16)]
     pub(super) rewrite_from: Option<u64>,
@@ -75,6 +72,12 @@ pub(crate) struct Point {
     /// Without a cluster, such a stream ends with its server's process.
     #[prost(bool, tag = 19)]
     pub(super) is_memory: bool,
+    /// See [`Watermark::series`](crate::storage::store::Watermark::series).
+    #[prost(sfixed64, tag = 20)]
+    pub(super) series: i64,
+    /// See [`Capture::items_fingerprint`](super::export::Capture::items_fingerprint).
+    #[prost(fixed64, tag = 21)]
+    pub(super) items_fingerprint: u64,
 }
 
 /// One in the folder `data`.

@@ -26,7 +26,7 @@ use super::uploads::{Added, CHUNK_BYTES, Uploads};
 use super::{Error, Result, expiry, now};
 use crate::base::clock::Time;
 use crate::storage::shared::{Identity, Item};
-use crate::storage::store::Hold;
+use crate::storage::store::{Hold, Watermark};
 use crate::storage::stream::Live;
 
 /// Objects of all streams that are being filled or uploaded, beside those that one slice of messages completes.
@@ -72,6 +72,10 @@ pub(super) struct Chain {
     /// It has written a confirmed point since the stream has come to be served here.
     has_taken_over: bool,
     base: Option<Base>,
+    /// The time of the last point, if that cannot be read.
+    unreadable_at: Option<Time>,
+    /// The [series](Watermark::series) that it begins if it finds none. Each failed attempt would otherwise displace one of the stream.
+    new_series: Option<i64>,
     /// Then the base only tells whether the stream has lost changes.
     has_former_key: bool,
     wants_full: bool,
@@ -94,7 +98,6 @@ pub(super) struct Written {
 struct Draft {
     capture: Capture,
     time: Time,
-    last_gap: Option<Time>,
     /// The chunks of the base that are not to be written again.
     kept: Vec<Chunk>,
     /// The stream lacks changes that the last point has.
@@ -144,7 +147,7 @@ impl Chain {
         self.base.take_if(|base| !base.is_whole);
         // A base that stays keeps what is known of it. Finding that out again may need the tier.
         if self.base.is_none() {
-            (self.has_former_key, self.before_loss) = (false, None);
+            (self.has_former_key, self.before_loss, self.unreadable_at) = (false, None, None);
             if let Some(name) = last {
                 self.read_base(context, stream, name).await?;
             }
@@ -162,6 +165,7 @@ impl Chain {
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
         (self.expires_at, self.is_loaded) = (expiry::next(&names, &history.losses, context.retention_ns), true);
         self.losses.take_listed(stream, &history);
+        self.before_loss = self.before_loss.max(self.losses.latest());
         Ok(())
     }
 
@@ -180,14 +184,15 @@ impl Chain {
         let Stream { folder, identity, shard, place, .. } = stream;
         match context.archive.point(folder, name).await {
             Ok((point, has_present_key)) => {
-                let present = ask(&*context.shards, *shard, |answer| Task::Live(*place, answer)).await?;
-                self.base = Live::decode(&point.live).map(|live| Base::read(name, point, live, present));
+                let present = ask(&*context.shards, *shard, |answer| Task::Outline(*place, answer)).await?;
+                self.base = Live::decode(&point.live).map(|live| Base::read(name, point, live, &present));
                 self.before_loss = self.base.as_ref().and_then(|base| base.point.before_loss);
                 self.has_former_key = !has_present_key;
             }
             Err(error @ Error::Failed(_)) => return Err(error),
             Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(identity)),
         }
+        self.unreadable_at = self.base.is_none().then_some(name.time);
         if self.has_former_key {
             tracing::info!("Backup: {} is written anew, for another key", describe(identity));
         }
@@ -244,10 +249,8 @@ impl Chain {
             self.load(context, stream).await?;
         }
         let begun = Instant::now();
-        let Draft { capture, time, last_gap, kept, has_lost } = self.draft(context, stream, may_merge).await?;
-        if let Some(time) = self.complete_at.filter(|_| has_lost) {
-            self.losses.notice(time);
-        }
+        let series = self.base.as_ref().map(|base| base.point.series);
+        let Draft { capture, time, kept, has_lost } = self.draft(context, stream, may_merge).await?;
         let Capture { description, fingerprint, state, live, hold, holder, is_memory, .. } = capture;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
@@ -261,9 +264,15 @@ impl Chain {
                 return Ok(Written { covered: Some(begun), failure: None });
             }
         }
-        self.before_loss = self.losses.record(archive, stream, is_memory).await?.or(self.before_loss);
-        let ties = ask(&*context.shards, stream.shard, |answer| Task::Ties(stream.place, answer)).await?;
-        let time = name.time;
+        if let Some(lost_at) = self.complete_at.filter(|_| has_lost) {
+            self.losses.record(archive, stream, lost_at, is_memory).await?;
+            self.before_loss = Some(lost_at);
+        }
+        let (time, shards, &Stream { shard, place, term, .. }) = (name.time, &*context.shards, stream);
+        let series = series.unwrap_or_else(|| *self.new_series.get_or_insert(time));
+        let watermark =
+            ask(shards, shard, |answer| Task::SetWatermark(place, term, Watermark { series, time }, answer)).await?;
+        let ties = ask(shards, shard, |answer| Task::Ties(place, answer)).await?;
         let mut point = Point {
             account: stream.identity.account.clone(),
             name: stream.identity.name.clone(),
@@ -279,11 +288,12 @@ impl Chain {
             parts: Vec::new(),
             ties,
             before_loss: self.before_loss,
-            last_gap,
             rewrite_from: None,
             holder,
             is_unconfirmed: confirmed_at.is_none(),
             is_memory,
+            series,
+            items_fingerprint: capture.items_fingerprint,
         };
         // A partial point is replaced by its child.
         let mut partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);
@@ -317,7 +327,8 @@ impl Chain {
         }
         self.has_taken_over |= confirmed_at.is_some();
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
-        (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live)), false);
+        (self.newest, self.base, self.wants_full) =
+            (Some(name), Some(Base::written(name, point, live, watermark)), false);
         Ok(Written { covered: is_complete.then_some(begun), failure })
     }
 
@@ -391,7 +402,7 @@ impl Chain {
             (&*context.shards, stream, self.rewrite_from());
         let capture = async |after, anchor| -> Result<_> {
             let capture = ask(shards, shard, |answer| Task::Capture { place, term, after, anchor, answer }).await?;
-            Ok((capture, now(), ask(shards, shard, |answer| Task::Gaps(place, answer)).await?))
+            Ok((capture, now()))
         };
         let mut has_lost = false;
         if let Some(base) = &mut self.base {
@@ -402,13 +413,11 @@ impl Chain {
                 None => point.chunks.clone(),
             };
             let after = missing(&kept, live).next().map_or(live.last(), |seqs| seqs.start() - 1);
-            let (capture, time, gaps) = capture(after, base.anchor_query()).await?;
+            let (capture, time) = capture(after, base.anchor_query()).await?;
             let follows = base.leads_to(context, &stream.folder, &capture).await;
-            has_lost = follows == Ok(false) || base.has_lost(&capture, &gaps);
+            has_lost = base.has_lost(&follows, &capture);
             match follows {
-                Ok(true) if !self.has_former_key => {
-                    return Ok(Draft { capture, time, last_gap: gaps.last_id(), kept, has_lost });
-                }
+                Ok(true) if !self.has_former_key => return Ok(Draft { capture, time, kept, has_lost }),
                 Ok(_) => {}
                 Err(Error::Gone) => return Err(Error::Gone),
                 Err(error @ Error::Failed(_)) if !self.wants_full && !self.has_former_key => return Err(error),
@@ -416,8 +425,9 @@ impl Chain {
             }
         }
         (self.base, self.has_former_key) = (None, false);
-        let (capture, time, gaps) = capture(0, AnchorQuery::default()).await?;
-        Ok(Draft { capture, time, last_gap: gaps.last_id(), kept: Vec::new(), has_lost })
+        let (capture, time) = capture(0, AnchorQuery::default()).await?;
+        has_lost |= self.unreadable_at.take().is_some_and(|time| !capture.watermarks.covers_time(time));
+        Ok(Draft { capture, time, kept: Vec::new(), has_lost })
     }
 }
 

@@ -310,7 +310,7 @@ fn a_mirror_that_passes_over_numbers_and_removes_messages_has_lost_nothing() {
 }
 
 /// The text of a message that [`Origin::damage`] spoils.
-const DOOMED: &str = "to be damaged";
+pub(super) const DOOMED: &str = "to be damaged";
 
 impl Origin {
     /// Stores [`DOOMED`] in `S`, and makes a backup.
@@ -323,7 +323,7 @@ impl Origin {
     }
 
     /// Does that between the end by `signal` and a start.
-    fn damage(&mut self, signal: i32) {
+    pub(super) fn damage(&mut self, signal: i32) {
         self.server.signal(signal);
         self.server.wait_exit(TIMEOUT).expect("it ends");
         for path in files_below(&self.server.dir().join("store")) {

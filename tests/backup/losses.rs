@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
+use super::faults::DOOMED;
 use super::{Archive, Origin, back_up, files_below, try_back_up};
 use crate::operation::metrics::Metrics;
 use crate::support::cluster::{Cluster, ELECTION};
@@ -186,7 +187,7 @@ fn a_point_with_lost_changes_keeps_its_objects_while_it_cannot_be_read_and_no_la
 }
 
 #[test]
-fn a_loss_that_the_archive_refuses_at_first_is_recorded_although_new_messages_hide_it_by_then() {
+fn a_loss_that_the_archive_refuses_at_first_is_not_hidden_by_new_messages_and_a_restart() {
     let archive = Archive::directory();
     let config = Config::new(&Origin::text(&archive, ""));
     let server =
@@ -204,10 +205,111 @@ fn a_loss_that_the_archive_refuses_at_first_is_recorded_although_new_messages_hi
     origin.server.await_stderr("and that cannot be recorded");
     origin.fill("S", 3, 10);
     origin.api.expect("STREAM.PURGE.S", &json!({}));
+    origin.restart();
     fs::set_permissions(&points, fs::Permissions::from_mode(0o700)).unwrap();
     back_up(&origin.server);
     await_streams_with_losses(&origin.server, 1);
     assert_eq!(archive.restored(&format!("--at {}", archive.times_before_losses("S")[0])).contents("S"), whole);
+}
+
+#[test]
+fn a_loss_is_not_hidden_by_the_points_of_another_archive_which_are_no_loss_themselves() {
+    let ((archive, mut origin), other) = (Origin::backed_up(0, 0), Archive::directory());
+    origin.create("OTHER", &json!({}));
+    back_up(&origin.server);
+    let snapshot = origin.snapshot();
+    origin.fill("S", 2, 10);
+    back_up(&origin.server);
+    let whole = origin.contents("S");
+    origin.config.rewrite(&Origin::text(&other, ""));
+    origin.restore_volume(&snapshot);
+    for stream in ["S", "OTHER"] {
+        origin.fill(stream, 3, 10);
+        origin.api.expect(&format!("STREAM.PURGE.{stream}"), &json!({}));
+        origin.api.create_consumer(stream, "c", &json!({}));
+    }
+    back_up(&origin.server);
+    origin.config.reload(&origin.server, &Origin::text(&archive, ""));
+    back_up(&origin.server);
+    await_streams_with_losses(&origin.server, 1);
+    let time = archive.times_before_losses("S").remove(0);
+    assert_eq!(archive.restored(&format!("--stream S --at {time}")).contents("S"), whole);
+}
+
+#[test]
+fn a_damaged_last_point_hides_no_loss_and_the_one_before_stays_too() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let snapshot = origin.snapshot();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    let whole = origin.contents("S");
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    fs::write(archive.objects("points").pop().unwrap(), "damage").unwrap();
+    origin.restore_volume(&snapshot);
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    archive.await_expiry("S", 1, 2);
+    let time = archive.times_before_losses("S").remove(1);
+    origin.server.await_stderr(&format!("`leat restore --at {time}` has them until"));
+    assert_eq!(archive.restored(&format!("--at {time}")).contents("S"), whole);
+}
+
+#[test]
+fn a_volume_from_before_the_last_point_that_has_all_of_it_has_lost_nothing() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    origin.fill("S", 1, 10);
+    origin.api.create_consumer("S", "c", &json!({}));
+    let snapshot = origin.snapshot();
+    back_up(&origin.server);
+    origin.restore_volume(&snapshot);
+    origin.api.expect("STREAM.PURGE.S", &json!({}));
+    origin.restart();
+    back_up(&origin.server);
+    await_streams_with_losses(&origin.server, 0);
+    assert!(!archive.run("backup list", 0).contains("has lost"));
+}
+
+#[test]
+fn a_consumer_that_a_damaged_record_has_taken_is_a_loss_of_its_stream_alone() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    origin.api.create_consumer("S", "c", &json!({"description": DOOMED}));
+    origin.create("OTHER", &json!({}));
+    origin.fill("OTHER", 5, 10);
+    back_up(&origin.server);
+    origin.api.expect("STREAM.PURGE.OTHER", &json!({}));
+    origin.damage(libc::SIGKILL);
+    assert_eq!(origin.api.stream_state("S")["consumer_count"], 0);
+    back_up(&origin.server);
+    await_streams_with_losses(&origin.server, 1);
+    let mut restored = archive.restored(&format!("--stream S --at {}", archive.times_before_losses("S")[0]));
+    assert_eq!(restored.api.stream_state("S")["consumer_count"], 1);
+}
+
+#[test]
+fn a_stream_without_messages_loses_its_consumer_with_a_disk_and_nothing_by_getting_replicas_and_leaders() {
+    let archive = Archive::directory();
+    let mut cluster = Cluster::start_with(&[1; 3], |_, settings| settings.top += &archive.block(""));
+    let add_consumer = |cluster: &Cluster, stream: &str, name: &str| {
+        let request = json!({"stream_name": stream, "config": {"durable_name": name, "ack_policy": "explicit"}});
+        cluster.caller(0).expect(&format!("CONSUMER.CREATE.{stream}.{name}"), &request);
+    };
+    for name in ["S", "GROWN"] {
+        cluster.caller(0).expect(&format!("STREAM.CREATE.{name}"), &json!({"name": name}));
+        add_consumer(&cluster, name, "first");
+    }
+    back_up(&cluster[0]);
+    add_consumer(&cluster, "GROWN", "second");
+    cluster.caller(0).expect("STREAM.UPDATE.GROWN", &json!({"name": "GROWN", "num_replicas": 3}));
+    let leader = cluster.await_current("GROWN");
+    cluster.make_leader("GROWN", cluster.others(leader)[0]);
+
+    let holder = cluster.await_leader("S");
+    cluster.wipe(holder);
+    cluster.restart(holder);
+    cluster.await_leader("S");
+    cluster.await_current("GROWN");
+    back_up(&cluster[holder]);
+    assert_eq!(["S", "GROWN"].map(|name| archive.times_before_losses(name).len()), [1, 0]);
 }
 
 #[test]

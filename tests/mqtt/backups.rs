@@ -7,6 +7,7 @@ use super::failover::{self, STREAM};
 use super::{start, start_with};
 use crate::backup::{Archive, SYSTEM, back_up};
 use crate::jetstream::archives::{chunks, entry, entry_with_headers};
+use crate::support::cluster::Snapshot;
 use crate::support::js_api::JsApi;
 use crate::support::{Server, TIMEOUT, wait_until};
 
@@ -83,6 +84,25 @@ fn sessions_come_back_from_the_continuous_backup() {
     in_mid_exchange(&former, || back_up(&former));
     archive.run(&format!("restore --server {}", server.url()), 0);
     finish_exchanges(&server);
+}
+
+#[test]
+fn a_session_that_a_restored_volume_lacks_is_a_loss() {
+    let archive = Archive::directory();
+    let (_config, mut server) = start_with("", &format!("{SYSTEM}{}", archive.block("")));
+    let store = server.dir().join("store");
+    Hello::persistent("first").connect(&server).disconnect();
+    server.kill();
+    let snapshot = Snapshot::of(&store);
+    server.restart_same_port();
+    Hello::persistent("second").connect(&server).subscribe("a", 1);
+    back_up(&server);
+    assert!(!archive.run("backup list", 0).contains("has lost"));
+    server.kill();
+    snapshot.restore(&store);
+    server.restart_same_port();
+    back_up(&server);
+    assert!(archive.run("backup list", 0).contains("it has lost changes"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::jetstream::api::archive::CONSUMERS;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::records::KnownStream;
 use crate::storage::log::StreamId;
-use crate::storage::shared::{Description, Gaps, Identity, Item, Tie};
+use crate::storage::shared::{Description, Identity, Item, Tie};
 use crate::storage::store::Store;
 
 /// [`Identity::id`] outside of a cluster. Streams that were restored from one backup differ in their salt.
@@ -78,10 +78,6 @@ impl Home {
 
     pub(in crate::jetstream) fn ties(&self, now: Time, store: &Store, of: StreamId) -> Option<Vec<Tie>> {
         Some(self.streams.get(of)?.intake.sourcers.ties(now).chain(self.consumers.ties.of_stream(store, of)).collect())
-    }
-
-    pub(in crate::jetstream) fn gaps(&self, store: &Store, of: StreamId) -> Gaps {
-        self.positions.gaps.of_stream(store, of)
     }
 
     /// A stream that keeps all messages for consumers that it lacks must not drop them when it is restored.

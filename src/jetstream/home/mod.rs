@@ -22,7 +22,7 @@
 //! |---|---|
 //! | [`Streams`] | the [`StreamEntry`] of each stream that is led here, and the [`assignments`] of the cluster |
 //! | [`Consumers`] | consumers with their receivers, pull requests, deliveries that wait for a commit, and dead letters |
-//! | [`Positions`], [`Notes`] | how far sources are copied, where mirrors have gaps, and when schedules are due, in the store |
+//! | [`Positions`], [`Notes`] | how far sources are copied and when schedules are due, in the store |
 //! | [`Agenda`] | the [`Answers`], tasks and [`Timers`] that the other parts leave for later |
 //! | [`Publishing`] | publishers that wait for the log; the guard against circles of republishing |
 //! | [`Backlogs`] | the streams on which publishes and requests wait in their order, and the budget for those |

@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Context;
 use super::notes::Notes;
-use super::sourcing::GapNotes;
 use crate::base::clock::Time;
 use crate::jetstream::api::config::origins::StreamSource;
 use crate::storage::log::StreamId;
@@ -84,27 +83,24 @@ pub(super) type ArchivedPositions = BTreeMap<u64, Position>;
 
 /// The notes of all copiers of one log.
 #[derive(Debug)]
-pub(super) struct Positions {
-    notes: Notes,
-    pub(super) gaps: GapNotes,
-}
+pub(super) struct Positions(Notes);
 
 impl Positions {
     pub(super) fn open(store: &Store) -> Self {
-        Self { notes: Notes::open(store, b"sources"), gaps: GapNotes::open(store) }
+        Self(Notes::open(store, b"sources"))
     }
 
     pub(super) fn notes(&self) -> &Notes {
-        &self.notes
+        &self.0
     }
 
     pub(super) fn get(&self, store: &Store, of: StreamId, key: u64) -> Option<Position> {
-        Position::decode(self.notes.get(store, of, &name(POSITION, key))?).ok()
+        Position::decode(self.0.get(store, of, &name(POSITION, key))?).ok()
     }
 
     /// The position that an earlier Leat has written under this name. It wrote them some time after the copies.
     pub(super) fn get_earlier(&self, store: &Store, of: StreamId, name: &str) -> Option<Position> {
-        let position = Position::decode(self.notes.get(store, of, name.as_bytes())?).ok()?;
+        let position = Position::decode(self.0.get(store, of, name.as_bytes())?).ok()?;
         Some(Position { searched: position.searched.or(Some(0)), ..position })
     }
 
@@ -116,41 +112,41 @@ impl Positions {
         key: u64,
         position: &Position,
     ) -> Option<Values> {
-        self.notes.for_entry(context, of, [(&name(POSITION, key)[..], Some(position.encode_to_vec()))])
+        self.0.for_entry(context, of, [(&name(POSITION, key)[..], Some(position.encode_to_vec()))])
     }
 
     /// A position as a value of a replica.
     pub(super) fn for_replica(&self, key: u64, position: &Position) -> (Vec<u8>, Vec<u8>) {
-        self.notes.for_replica(&name(POSITION, key), &position.encode_to_vec())
+        self.0.for_replica(&name(POSITION, key), &position.encode_to_vec())
     }
 
     /// Sets a position where no message is stored with that.
     pub(super) fn set(&mut self, context: &mut Context<'_>, of: StreamId, key: u64, position: &Position) {
-        self.notes.write(context, of, &name(POSITION, key), Some(&position.encode_to_vec()));
+        self.0.write(context, of, &name(POSITION, key), Some(&position.encode_to_vec()));
     }
 
     /// By when a mirror has last taken a message off its origin. The messages have the origin's times.
     pub(super) fn copied_by(&self, store: &Store, of: StreamId) -> Option<Time> {
-        decode_time(&self.notes.latest(store, of, COPIED_BY)?)
+        decode_time(&self.0.latest(store, of, COPIED_BY)?)
     }
 
     /// That time as part of the entry of a copy, unless the last one still holds.
     pub(super) fn time_for_entry(&mut self, context: &mut Context<'_>, of: StreamId) -> Option<Values> {
         let now = context.now.time();
-        if self.notes.get(&context.store, of, COPIED_BY).and_then(decode_time) >= Some(now) {
+        if self.0.get(&context.store, of, COPIED_BY).and_then(decode_time) >= Some(now) {
             return None;
         }
-        self.notes.for_entry(context, of, [(COPIED_BY, Some((now + COPIED_BY_NS).to_le_bytes()))])
+        self.0.for_entry(context, of, [(COPIED_BY, Some((now + COPIED_BY_NS).to_le_bytes()))])
     }
 
     /// `None` if no copier of this version has worked on that origin.
     pub(super) fn consumers(&self, store: &Store, of: StreamId, key: u64) -> Option<Vec<String>> {
-        let names = String::from_utf8_lossy(self.notes.get(store, of, &name(CONSUMERS, key))?);
+        let names = String::from_utf8_lossy(self.0.get(store, of, &name(CONSUMERS, key))?);
         Some(names.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect())
     }
 
     pub(super) fn set_consumers(&mut self, context: &mut Context<'_>, of: StreamId, key: u64, names: &[String]) {
-        self.notes.write(context, of, &name(CONSUMERS, key), Some((names.join("\n") + "\n").as_bytes()));
+        self.0.write(context, of, &name(CONSUMERS, key), Some((names.join("\n") + "\n").as_bytes()));
     }
 
     /// The origins at which a stream has or had consumers of its own, with their keys.
@@ -159,28 +155,28 @@ impl Positions {
             (ORIGIN, key) => Some((key, serde_json::from_slice(value).ok()?)),
             _ => None,
         };
-        self.notes.of_stream(store, of).filter_map(origin).collect()
+        self.0.of_stream(store, of).filter_map(origin).collect()
     }
 
     pub(super) fn set_origin(&mut self, context: &mut Context<'_>, of: StreamId, key: u64, origin: &StreamSource) {
         let address =
             StreamSource { name: origin.name.clone(), external: origin.external.clone(), ..Default::default() };
         let (name, value) = (name(ORIGIN, key), serde_json::to_vec(&address).expect("it is plain data"));
-        if origin.consumer.is_none() && self.notes.get(&context.store, of, &name) != Some(&value) {
-            self.notes.write(context, of, &name, Some(&value));
+        if origin.consumer.is_none() && self.0.get(&context.store, of, &name) != Some(&value) {
+            self.0.write(context, of, &name, Some(&value));
         }
     }
 
     /// Removes the notes of an origin that is retired.
     pub(super) fn forget(&mut self, context: &mut Context<'_>, of: StreamId, key: u64) {
         for kind in [ORIGIN, CONSUMERS, POSITION] {
-            self.notes.write(context, of, &name(kind, key), None);
+            self.0.write(context, of, &name(kind, key), None);
         }
     }
 
     /// Removes the notes of all origins but those whose keys `keeps` accepts.
     pub(super) fn retain(&self, context: &mut Context<'_>, of: StreamId, keeps: impl Fn(u64) -> bool) {
-        self.notes.retain(context, of, |name| name == COPIED_BY || parse_name(name).is_some_and(|(_, key)| keeps(key)));
+        self.0.retain(context, of, |name| name == COPIED_BY || parse_name(name).is_some_and(|(_, key)| keeps(key)));
     }
 }
 

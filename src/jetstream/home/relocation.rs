@@ -104,7 +104,6 @@ impl Home {
         self.forward_to_replica(context, of);
         let entry = &self.streams[of];
         let schedules = entry.schedules.notes().map(|(name, due)| self.schedule_notes.for_replica(name, &due));
-        let gaps = self.positions.gaps.0.take_for_replica(&context.store, of);
         let notes = self.positions.notes();
         let positions = notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value));
         // A stream in memory has had no notes.
@@ -113,7 +112,7 @@ impl Home {
         let sessions =
             self.mqtt.notes.of_stream(&context.store, of).map(|(name, value)| self.mqtt.notes.for_replica(name, value));
         let of_consumers = self.consumers.notes_mut().map(|notes| notes.take_for_replica(&context.store, of));
-        let notes = schedules.chain(positions).chain(gaps).chain(sessions).chain(of_consumers.into_iter().flatten());
+        let notes = schedules.chain(positions).chain(sessions).chain(of_consumers.into_iter().flatten());
         let conversion = Some(notes.chain(entry.restoration_note()).collect());
         self.streams.assignments.get_mut(of).expect("it has an assignment").conversion = conversion;
         self.close(context, of);
@@ -133,7 +132,7 @@ impl Home {
     }
 
     fn drop_unreplicated_notes(&self, context: &mut Context<'_>, of: StreamId) {
-        [&self.schedule_notes, self.positions.notes(), &self.positions.gaps.0.stored, &self.mqtt.notes]
+        [&self.schedule_notes, self.positions.notes(), &self.mqtt.notes]
             .into_iter()
             .chain(self.consumers.notes().map(|notes| &notes.stored))
             .for_each(|notes| notes.drop_unreplicated(context, of));

@@ -474,7 +474,6 @@ impl Home {
         // After the stream, so that no crash leaves it without them.
         self.schedule_notes.retain(context, of, |_| false);
         self.positions.notes().retain(context, of, |_| false);
-        self.positions.gaps.0.forget_stream(context, of);
         self.mqtt.close(context, self.streams.copies_tag(of), of);
         self.mqtt.notes.retain(context, of, |_| false);
         self.consumers.notes_mut().into_iter().for_each(|notes| notes.forget_stream(context, of));

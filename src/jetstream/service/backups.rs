@@ -10,7 +10,7 @@ use crate::jetstream::home::{Context, StoreView};
 use crate::shard::service::Outbox;
 use crate::storage::log::StreamId;
 use crate::storage::replication::Groups;
-use crate::storage::shared::{AssignmentVerdict, ClusterView, Description, Gaps, Identity, SharedLog, Tie};
+use crate::storage::shared::{AssignmentVerdict, ClusterView, Description, Identity, SharedLog, Tie};
 use crate::storage::store::Store;
 
 /// The streams of a cluster, behind something that changes whenever one comes or goes.
@@ -80,10 +80,6 @@ impl JetStream {
 
     pub(crate) fn ties(&self, now: &Clock, log: usize, store: &Store, of: StreamId) -> Option<Vec<Tie>> {
         self.homes[log].ties(now.time(), store, of)
-    }
-
-    pub(crate) fn gaps(&self, log: usize, store: &Store, of: StreamId) -> Gaps {
-        self.homes[log].gaps(store, of)
     }
 
     pub(crate) fn describe(&self, now: &Clock, place: usize, log: &mut SharedLog, of: StreamId) -> Option<Description> {

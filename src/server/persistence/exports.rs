@@ -11,16 +11,16 @@ use xxhash_rust::xxh3::Xxh3;
 use super::tiers::Tiers;
 use crate::backup::Error;
 use crate::backup::export::{
-    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Place, Rest, SLICE_BYTES, Slice, SourceState, Task,
-    Version,
+    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Outline, Place, Rest, SLICE_BYTES, Slice, SourceState,
+    Task, Version,
 };
 use crate::backup::names::{Protocol, Source};
 use crate::base::clock::{Clock, Time};
 use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::{Pending, StreamId};
-use crate::storage::shared::{AssignmentVerdict, Deletion, Description, Gaps, Identity, SharedLog, Tie};
-use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store};
+use crate::storage::shared::{AssignmentVerdict, Deletion, Description, Identity, SharedLog, Tie};
+use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store, Watermark};
 use crate::storage::stream::{Lookup, Stamp};
 use crate::streaming::Streaming;
 
@@ -59,6 +59,7 @@ enum Job {
     Capture(Box<Capturing>),
     Confirm(Confirming),
     Read(Box<Reading>),
+    SetWatermark(Committing),
 }
 
 #[derive(Debug)]
@@ -70,10 +71,19 @@ struct Confirming {
 }
 
 #[derive(Debug)]
+struct Committing {
+    term: Option<u64>,
+    watermark: Watermark,
+    pending: Option<Pending>,
+    answer: Answer<Option<Watermark>>,
+}
+
+#[derive(Debug)]
 struct Capturing {
     term: Option<u64>,
     description: Description,
     fingerprint: u64,
+    items_fingerprint: u64,
     holder: Option<u64>,
     after: u64,
     anchor: AnchorQuery,
@@ -120,8 +130,9 @@ impl Exports {
             Task::Capture { place, term, after, anchor, answer } => {
                 let listed = (place.instance == self.instance).then(|| services.listed(place)).flatten();
                 let fingerprint = listed.filter(|it| it.term == term).and_then(|it| it.fingerprint);
-                let Some((fingerprint, description)) = fingerprint.and_then(|it| Some((it, services.describe(place)?)))
-                else {
+                let parts = fingerprint
+                    .and_then(|it| Some((it, services.items_fingerprint(place)?, services.describe(place)?)));
+                let Some((fingerprint, items_fingerprint, description)) = parts else {
                     return drop(answer.send(Err(Error::Gone)));
                 };
                 let holder = services.holder(place);
@@ -129,6 +140,7 @@ impl Exports {
                     term,
                     description,
                     fingerprint,
+                    items_fingerprint,
                     holder,
                     after,
                     anchor,
@@ -137,9 +149,9 @@ impl Exports {
                 };
                 self.jobs.push_back((place, Job::Capture(Box::new(job))));
             }
-            Task::Live(place, answer) => {
-                let stream = (place.instance == self.instance).then(|| services.logs[place.log].store.stream(place.of));
-                let _ = answer.send(stream.flatten().map(|it| (it.live(), it.last_time())).ok_or(Error::Gone));
+            Task::Outline(place, answer) => {
+                let outline = (place.instance == self.instance).then(|| services.outline(place)).flatten();
+                let _ = answer.send(outline.ok_or(Error::Gone));
             }
             Task::Confirm(place, _, answer) if place.instance != self.instance => _ = answer.send(Err(Error::Gone)),
             Task::Confirm(place, None, answer) => {
@@ -159,9 +171,11 @@ impl Exports {
                 let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
                 let _ = answer.send(ties.ok_or(Error::Gone));
             }
-            Task::Gaps(place, answer) => {
-                let gaps = (place.instance == self.instance).then(|| services.gaps(place));
-                let _ = answer.send(gaps.ok_or(Error::Gone));
+            Task::SetWatermark(place, .., answer) if place.instance != self.instance => {
+                _ = answer.send(Err(Error::Gone))
+            }
+            Task::SetWatermark(place, term, watermark, answer) => {
+                self.jobs.push_back((place, Job::SetWatermark(Committing { term, watermark, pending: None, answer })));
             }
             Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(Error::Gone)),
             Task::Read(place, mut hold, seqs, messages, answer) => {
@@ -194,6 +208,7 @@ impl Exports {
                 Job::Capture(job) => job.attempt(now, log, place.of).map(Job::Capture),
                 Job::Confirm(job) => job.attempt(now, log, place.of).map(Job::Confirm),
                 Job::Read(job) => job.attempt(&mut log.store, place.of, &mut left).map(Job::Read),
+                Job::SetWatermark(job) => job.attempt(now, log, place.of).map(Job::SetWatermark),
             };
             self.jobs.extend(waiting.map(|job| (place, job)));
             if left == 0 {
@@ -222,14 +237,16 @@ impl Capturing {
         };
         let (damaged, is_memory) = store.stream(of).map(|it| (it.damaged().collect(), it.config().is_memory()))?;
         let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
-        let Self { description, fingerprint, holder, answer, .. } = *self;
+        let Self { description, fingerprint, items_fingerprint, holder, answer, .. } = *self;
         let _ = answer.send(Ok(Capture {
             description,
             fingerprint,
+            items_fingerprint,
             holder,
             is_memory,
             state,
             live,
+            watermarks: store.watermarks(of),
             damaged,
             anchor,
             hold,
@@ -270,6 +287,30 @@ impl Confirming {
             return self.answer.send(Ok(self.asked_at)).ok().and(None);
         }
         (!self.answer.is_closed()).then_some(self)
+    }
+}
+
+impl Committing {
+    /// Returns itself if it has to wait.
+    fn attempt(mut self, now: &Clock, log: &mut SharedLog, of: StreamId) -> Option<Self> {
+        let Poll::Ready(outcome) = self.poll(now, log, of) else { return (!self.answer.is_closed()).then_some(self) };
+        self.answer.send(outcome).ok().and(None)
+    }
+
+    fn poll(&mut self, now: &Clock, log: &mut SharedLog, of: StreamId) -> Poll<Result<Option<Watermark>, Error>> {
+        if !self.term.map_or(log.groups.term(of).is_none(), |term| leads(log, of, term)) {
+            return Poll::Ready(Err(Error::Gone));
+        }
+        if log.is_stopped() {
+            return Poll::Ready(Ok(None));
+        }
+        if self.pending.is_none() {
+            self.pending = log.store.set_watermark(now, of, self.watermark).map_err(|_| Error::Gone)?;
+        }
+        match self.pending {
+            Some(pending) if !log.store.is_committed(of, pending) => Poll::Pending,
+            pending => Poll::Ready(Ok(pending.and(Some(self.watermark)))),
+        }
     }
 }
 
@@ -380,11 +421,10 @@ impl Services<'_> {
             self.identify(place).or_else(|| Some((Protocol::JetStream, replica()?, None)))?;
         let is_restoring = self.jetstream().is_some_and(|jetstream| jetstream.is_restoring(place.log, place.of));
         let is_unserved = revision.is_none() && !follows && !is_restoring;
-        // A mirror that has copied all again needs a point, or its next removal would pass for a loss. So does a new leader, to
-        // outrank what the former one may still be uploading.
-        let occasions = || [self.gaps(place).last_id().map(|id| id as u64), self.holder(place), term];
-        let revision = revision.map(|revision| occasions().into_iter().flatten().fold(revision, |all, one| all ^ one));
-        let fingerprint = revision.and_then(|revision| fingerprint(store, place.of, revision));
+        // A new leader needs a point, to outrank what the former one may still be uploading.
+        let occasions = |items| [self.holder(place), term].into_iter().flatten().fold(items, |all, one| all ^ one);
+        let items = revision.and_then(|revision| items_fingerprint(store, place.of, revision));
+        let fingerprint = items.and_then(|items| fingerprint(store, place.of, occasions(items)));
         let made_at = match protocol {
             Protocol::JetStream => self.jetstream()?.made_at(place.log, store, place.of)?,
             Protocol::Streaming => identity.id as Time,
@@ -403,8 +443,17 @@ impl Services<'_> {
         }
     }
 
-    fn gaps(&self, Place { log, of, .. }: Place) -> Gaps {
-        self.jetstream().map(|jetstream| jetstream.gaps(log, &self.logs[log].store, of)).unwrap_or_default()
+    fn items_fingerprint(&self, place: Place) -> Option<u64> {
+        items_fingerprint(&self.logs[place.log].store, place.of, self.identify(place)?.2?)
+    }
+
+    fn outline(&self, Place { log, of, .. }: Place) -> Option<Outline> {
+        let store = &self.logs[log].store;
+        store.stream(of).map(|it| Outline {
+            live: it.live(),
+            last_time: it.last_time(),
+            watermarks: store.watermarks(of),
+        })
     }
 
     fn describe(&mut self, Place { log, of, .. }: Place) -> Option<Description> {
@@ -428,22 +477,26 @@ fn explain(seq: u64, error: ReadError) -> String {
     }
 }
 
+/// `rest` stands for all but its configuration and its messages.
+fn fingerprint(store: &Store, of: StreamId, rest: u64) -> Option<u64> {
+    let stream = store.stream(of)?;
+    let numbers = [stream.last_seq(), stream.messages(), stream.last_time().unwrap_or(0) as u64];
+    Some(hash(rest, store.stream_meta(of), &numbers))
+}
+
 /// `revision` stands for what only its protocol sees change.
-fn fingerprint(store: &Store, of: StreamId, revision: u64) -> Option<u64> {
-    let (stream, mut hasher) = (store.stream(of)?, Xxh3::new());
-    let mut add = |meta: Option<&[u8]>, numbers: &[u64]| {
-        hasher.update(meta.unwrap_or_default());
-        numbers.iter().for_each(|number| hasher.update(&number.to_le_bytes()));
-    };
-    add(
-        store.stream_meta(of),
-        &[revision, stream.last_seq(), stream.messages(), stream.last_time().unwrap_or(0) as u64],
-    );
-    for key in store.consumers(of) {
+fn items_fingerprint(store: &Store, of: StreamId, revision: u64) -> Option<u64> {
+    store.consumers(of).try_fold(revision, |before, key| {
         let info = store.consumer(key)?.info();
         let numbers =
             [info.delivered.consumer_seq, info.delivered.stream_seq, info.ack_floor.stream_seq, info.num_ack_pending];
-        add(store.consumer_meta(key), &numbers);
-    }
-    Some(hasher.digest())
+        Some(hash(before, store.consumer_meta(key), &numbers))
+    })
+}
+
+fn hash(before: u64, meta: Option<&[u8]>, numbers: &[u64]) -> u64 {
+    let mut hasher = Xxh3::new();
+    hasher.update(meta.unwrap_or_default());
+    [before].iter().chain(numbers).for_each(|number| hasher.update(&number.to_le_bytes()));
+    hasher.digest()
 }

@@ -6,7 +6,6 @@ mod aside;
 mod channels;
 mod deletions;
 mod description;
-mod gaps;
 mod loads;
 mod local;
 mod log;
@@ -22,7 +21,6 @@ pub(crate) use deletions::Deletion;
 pub(crate) use description::{
     AssignmentVerdict, ClusterView, Description, Identity, Item, Tie, TieKind, label, name_hash,
 };
-pub(crate) use gaps::Gaps;
 pub(crate) use local::LocalValue;
 pub(crate) use log::SharedLog;
 pub(crate) use meta::{MetaReplica, MetaWriter};

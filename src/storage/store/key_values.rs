@@ -162,6 +162,11 @@ impl KeyValues {
         apply(self.sets.entry(of).or_default(), record, &mut |_| ())
     }
 
+    /// Removes a value without a record.
+    pub(super) fn forget(&mut self, of: StreamId, key: &[u8]) {
+        self.sets.get_mut(&of).into_iter().for_each(|set| set.remove(key));
+    }
+
     pub(super) fn snapshot(&self, of: StreamId, out: &mut Vec<u8>) {
         self.sets.get(&of).into_iter().for_each(|set| set.encode(out));
     }

@@ -48,6 +48,8 @@
 //! **Tiering** moves the oldest messages of a stream to an archive (`tiering.rs`), from which they are read like others
 //! (`reads/archive.rs`).
 //!
+//! **Watermarks** tell whether a stream still has all that its backup has (`watermarks.rs`).
+//!
 //! **Replicas** are streams whose records are committed by a Raft group, and not by the log alone (`replica/`). What
 //! cannot be read of one is fetched from another (`replica/repair.rs`), and looked for in the background (`scrub.rs`).
 //!
@@ -81,6 +83,7 @@ mod settling;
 mod streams;
 mod tiering;
 mod turn;
+mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -108,6 +111,7 @@ pub use scrub::Scrubbing;
 pub(crate) use set::{FrozenValues, Set};
 pub(crate) use tiering::{ObjectBounds, Plan};
 pub use turn::Next;
+pub(crate) use watermarks::{Watermark, Watermarks};
 
 use crate::base::clock::{Tick, Time};
 use crate::base::work::WorkQueue;

@@ -14,20 +14,17 @@
 //! | `copier/` | the state machine for one origin |
 //! | `search.rs` | where a source without a position was |
 //! | `copy.rs` | what is stored for a delivery |
-//! | `gaps.rs` | notes where a mirror passes over numbers |
 //! | `feed.rs` | a stream that `leat migrate` fills instead |
 
 pub(crate) mod copier;
 mod copy;
 pub(crate) mod feed;
-mod gaps;
 mod search;
 mod sourcer;
 mod sourcers;
 
 use self::copier::{Mail, Owner};
 use self::copy::{Delivery, MessageCopy};
-pub(super) use self::gaps::GapNotes;
 use self::sourcer::Surroundings;
 pub(super) use self::sourcers::{Occasion, Sourcers, keys_of};
 use super::backlog::Waiting;
@@ -236,7 +233,6 @@ impl Home {
             self.carry_out(context, of, key);
             return Ok(());
         }
-        self.note_gap(context, of, delivery.numbers.seq.saturating_sub(1));
         let stored = self.writer().store_copy(context, of, key, &delivery);
         let Sourcers { by_key, actions, .. } =
             &mut self.streams.get_mut(of).expect("no copy ends its stream").intake.sourcers;
@@ -260,18 +256,7 @@ impl Home {
         let skipped = sourcers.carry_out(context, &mut home, key);
         self.consumer_handler().review_numbering(context, of);
         if let Some(seq) = skipped {
-            self.note_gap(context, of, seq);
             self.writer().skip_to(context, of, Stamp { seq, time: context.now.time() });
-        }
-    }
-
-    /// A stream is about to go on behind this number of its origin.
-    fn note_gap(&mut self, context: &mut Context<'_>, of: StreamId, seq: u64) {
-        let entry = &mut self.streams[of];
-        let has_noted_gap = &mut entry.intake.sourcers.has_noted_gap;
-        if entry.config.mirror.is_some() && !*has_noted_gap && context.draft(of).last_seq() < seq {
-            *has_noted_gap = true;
-            self.positions.gaps.add(context, of);
         }
     }
 }

@@ -46,8 +46,6 @@ pub(in crate::jetstream::home) struct Sourcers {
     groups: HashMap<String, Group>,
     /// By the plain name of the stream that they copy: the sourcers that are not retired and have yet to reach it.
     unreached: HashMap<String, HashSet<u64>>,
-    /// This leader has added to the [`Gaps`](crate::storage::shared::Gaps) of its mirror.
-    pub(super) has_noted_gap: bool,
     /// What a copier has just asked for.
     pub(super) actions: Vec<Action>,
     /// Takes the place of all sourcers during a migration.

@@ -7,7 +7,7 @@ use super::{EntryId, Replica, records};
 use crate::base::clock::Clock;
 use crate::storage::log::{Format, Kind, Pending, StreamId, Urgency};
 use crate::storage::store::opening::Unobserved;
-use crate::storage::store::{Set, Store, StreamSlot};
+use crate::storage::store::{Set, Store, StreamSlot, watermarks};
 use crate::storage::stream::{Config, Draft, Durability, EndingIds};
 
 const FIRST: EntryId = EntryId { term: 1, index: 1 };
@@ -40,12 +40,15 @@ impl Store {
             self.wake_stream(of);
             return None;
         }
+        let mut values = values.clone();
+        self.encoded_watermarks(of).into_iter().for_each(|all| values.insert(watermarks::KEY, all));
+        self.forget_watermarks(of);
         let slot = self.streams.slot_mut(of).expect("it was there a moment ago");
         let mut replica = Replica::new(slot.stream.config(), &slot.meta, state);
         let committed = &mut replica.committed;
         (committed.consumers, committed.doubtful) =
             (std::mem::take(&mut slot.consumers), std::mem::take(&mut slot.doubtful));
-        (committed.next_consumer, committed.values) = (slot.next_consumer, values.clone());
+        (committed.next_consumer, committed.values) = (slot.next_consumer, values);
         committed.consumers.values_mut().for_each(|entry| entry.consumer.stop_for_replica());
         committed.count_consumers();
         slot.replica = Some(replica);

@@ -1,0 +1,130 @@
+//! A stream records the time of each point of its backup before that is written, behind all changes that the point has.
+//!
+//! A stream that has gone back, as with a restored volume, lacks that record whatever it has stored since. The watermarks of a replica are
+//! one of its values, and those of the other streams share a set.
+
+use prost::Message as _;
+
+use super::{NotFound, Store};
+use crate::base::clock::{Clock, Time};
+use crate::storage::log::{Pending, StreamId, Urgency};
+
+/// The key among the values of a replica, and the one by which the set is found. Its other keys are the numbers of streams.
+pub(super) const KEY: &[u8] = b"watermarks";
+/// A stream has a series in each archive that it has been written to.
+const SERIES_MAX: usize = 8;
+
+/// Stands for a point.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct Watermark {
+    /// The same for points that follow each other in one archive. Their times ascend, whatever the clocks say.
+    #[prost(sfixed64, tag = 1)]
+    pub(crate) series: i64,
+    #[prost(sfixed64, tag = 2)]
+    pub(crate) time: Time,
+}
+
+/// The last one of each series of a stream, the latest series first.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Watermarks {
+    #[prost(message, repeated, tag = 1)]
+    all: Vec<Watermark>,
+}
+
+impl Watermarks {
+    pub(crate) fn covers(&self, Watermark { series, time }: Watermark) -> bool {
+        self.all.iter().any(|it| it.series == series && it.time >= time)
+    }
+
+    /// The same for a point whose series is not known.
+    pub(crate) fn covers_time(&self, time: Time) -> bool {
+        self.all.iter().any(|it| it.time >= time)
+    }
+
+    fn set(&mut self, watermark: Watermark) {
+        self.all.retain(|it| it.series != watermark.series);
+        self.all.insert(0, watermark);
+        self.all.truncate(SERIES_MAX);
+    }
+}
+
+impl Store {
+    /// A follower has none.
+    pub(crate) fn watermarks(&self, of: StreamId) -> Watermarks {
+        self.encoded_watermarks(of).and_then(|value| Watermarks::decode(value).ok()).unwrap_or_default()
+    }
+
+    /// Returns `None` if the disks have no room for it.
+    ///
+    /// # Errors
+    /// There is no such stream, or it follows.
+    pub(crate) fn set_watermark(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        watermark: Watermark,
+    ) -> Result<Option<Pending>, NotFound> {
+        let is_replica = self.streams.slot(of).ok_or(NotFound)?.replica.is_some();
+        let mut all = self.watermarks(of);
+        let former_bytes = all.encoded_len();
+        all.set(watermark);
+        let value = all.encode_to_vec();
+        if !self.has_room_for_consumer(of, value.len(), former_bytes) {
+            return Ok(None);
+        }
+        if is_replica {
+            return self.put(now, of, KEY, &value, Urgency::Now).map(Some);
+        }
+        let set = self.watermark_set().unwrap_or_else(|| self.create_set());
+        if self.value(set, KEY).is_none() {
+            self.put(now, set, KEY, b"", Urgency::RideAlong)?;
+        }
+        self.put(now, set, &key_in_set(of), &value, Urgency::Now).map(Some)
+    }
+
+    pub(super) fn encoded_watermarks(&self, of: StreamId) -> Option<&[u8]> {
+        if self.replica(of).is_some() {
+            self.value(of, KEY)
+        } else {
+            self.value(self.watermark_set()?, &key_in_set(of))
+        }
+    }
+
+    /// Takes those of a stream out of the set. That needs no record, since opening does it again until there is a checkpoint.
+    pub(super) fn forget_watermarks(&mut self, of: StreamId) {
+        if let Some(set) = self.watermark_set() {
+            self.key_values.forget(set, &key_in_set(of));
+        }
+    }
+
+    /// At opening: forgets those of streams that are gone, have become replicas, or may lack a record from before their watermark.
+    pub(super) fn review_watermarks(&mut self, lacks_record: impl Fn(StreamId) -> bool) {
+        let keys = self.watermark_set().into_iter().flat_map(|set| self.values(set)).map(|(key, _)| key);
+        let streams = keys.filter_map(|key| StreamId::new(u64::from_be_bytes(key.try_into().ok()?)));
+        let is_void = |of: &StreamId| self.stream(*of).is_none() || self.replica(*of).is_some() || lacks_record(*of);
+        Vec::from_iter(streams.filter(is_void)).into_iter().for_each(|of| self.forget_watermarks(of));
+    }
+
+    fn watermark_set(&self) -> Option<StreamId> {
+        self.sets().find(|set| self.value(*set, KEY).is_some())
+    }
+}
+
+fn key_in_set(of: StreamId) -> [u8; 8] {
+    of.get().to_be_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_point_of_another_series_covers_nothing() {
+        let (at, mut all) = (|series, time| Watermark { series, time }, Watermarks::default());
+        [at(1, 10), at(1, 20), at(2, 40)].into_iter().for_each(|watermark| all.set(watermark));
+        assert_eq!([at(1, 10), at(1, 20), at(1, 30), at(3, 1)].map(|it| all.covers(it)), [true, true, false, false]);
+        assert_eq!([40, 41].map(|time| all.covers_time(time)), [true, false]);
+        (3..=9).for_each(|series| all.set(at(series, 50)));
+        assert_eq!([at(1, 10), at(2, 40)].map(|it| all.covers(it)), [false, true]);
+    }
+}
