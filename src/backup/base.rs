@@ -1,7 +1,6 @@
 //! The point that the next one builds on, and how it relates to the stream as that is now.
 
 use std::collections::HashSet;
-use std::ops::RangeInclusive;
 
 use super::export::{AnchorQuery, Capture, Outline, read_message};
 use super::names::{Folder, PointKind, PointName};
@@ -18,7 +17,7 @@ pub(super) struct Base {
     pub(super) point: Point,
     pub(super) live: Live,
     kinship: Kinship,
-    /// That which the stream must have. `None` if this leader could not record it; the next one cannot tell that from a loss.
+    /// That which the stream must have. If its own was refused, only its writer knows to expect the one before.
     watermark: Option<Watermark>,
     /// Otherwise `point` has only those of its objects that the archive still has.
     pub(super) is_whole: bool,
@@ -83,16 +82,13 @@ impl Base {
     /// Whether it may have changes that the stream lacks, given [`Base::leads_to`]. What a stream without the watermark lacks may have
     /// been removed since, or lost: nothing tells which.
     pub(super) fn has_lost(&self, follows: &Result<bool>, capture: &Capture) -> bool {
-        let lacks_any = |seqs: RangeInclusive<u64>| self.live.count(seqs.clone()) > capture.live.count(seqs);
         let has_all = || {
             *follows == Ok(true)
-                && !lacks_any(1..=self.live.last())
+                && capture.live.count(1..=self.live.last()) == self.live.messages()
                 && self.point.config == capture.description.config
                 && self.point.items_fingerprint == capture.items_fingerprint
         };
-        *follows == Ok(false)
-            || capture.damaged.iter().cloned().any(lacks_any)
-            || self.watermark.is_some_and(|own| !capture.watermarks.covers(own)) && !has_all()
+        *follows == Ok(false) || self.watermark.is_some_and(|own| !capture.watermarks.covers(own)) && !has_all()
     }
 
     /// Whether the stream has come from here.

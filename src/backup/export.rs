@@ -62,8 +62,15 @@ pub(crate) enum Task {
     CheckAssignment(Identity, oneshot::Sender<AssignmentVerdict>),
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
-    /// Has the leader of that term commit it. Gives it back if that has worked: a log that is full or fails does not hold the backup up.
-    SetWatermark(Place, Option<u64>, Watermark, Answer<Option<Watermark>>),
+    /// Gives it back once it is committed. `None` if the log is full or fails, which must not hold the backup up.
+    SetWatermark {
+        place: Place,
+        term: Option<u64>,
+        watermark: Watermark,
+        /// As captured. It fails after another one, which the watermark would hide.
+        damage_removals: u64,
+        answer: Answer<Option<Watermark>>,
+    },
     /// Appends the next of the held messages with these numbers to those that are given.
     Read(Place, Hold, RangeInclusive<u64>, Messages, Answer<Slice>),
     Tier(TierTask),
@@ -140,7 +147,7 @@ pub(crate) struct Outline {
     pub(crate) watermarks: Watermarks,
 }
 
-/// A stream at one moment. Its description and its fingerprints are from just before, so that no consumer is ahead of the messages.
+/// A stream at one moment. All but its messages is from just before, so that no consumer is ahead of them, and no damage is overlooked.
 #[derive(Debug)]
 pub(crate) struct Capture {
     pub(crate) description: Description,
@@ -153,8 +160,8 @@ pub(crate) struct Capture {
     pub(crate) state: State,
     pub(crate) live: Live,
     pub(crate) watermarks: Watermarks,
-    /// The numbers that have left it because their messages were damaged.
-    pub(crate) damaged: Vec<RangeInclusive<u64>>,
+    /// See [`Store::damage_removals`](crate::storage::store::Store::damage_removals).
+    pub(crate) damage_removals: u64,
     /// A message whose time shows whether its number was given again.
     pub(crate) anchor: Result<Option<Stamp>>,
     pub(crate) hold: Hold,

@@ -73,10 +73,13 @@ pub(crate) struct Point {
     #[prost(bool, tag = 19)]
     pub(super) is_memory: bool,
     /// See [`Watermark::series`](crate::storage::store::Watermark::series).
-    #[prost(sfixed64, tag = 20)]
-    pub(super) series: i64,
+    #[prost(fixed64, tag = 20)]
+    pub(super) series: u64,
+    /// When the first of the points that have led to it was begun.
+    #[prost(sfixed64, tag = 21)]
+    pub(super) root: Time,
     /// See [`Capture::items_fingerprint`](super::export::Capture::items_fingerprint).
-    #[prost(fixed64, tag = 21)]
+    #[prost(fixed64, tag = 22)]
     pub(super) items_fingerprint: u64,
 }
 

@@ -74,8 +74,8 @@ pub(super) struct Chain {
     base: Option<Base>,
     /// The time of the last point, if that cannot be read.
     unreadable_at: Option<Time>,
-    /// The [series](Watermark::series) that it begins if it finds none. Each failed attempt would otherwise displace one of the stream.
-    new_series: Option<i64>,
+    /// The [root](Point::root) if it finds none. Each failed attempt would otherwise displace a series of the stream.
+    new_root: Option<Time>,
     /// Then the base only tells whether the stream has lost changes.
     has_former_key: bool,
     wants_full: bool,
@@ -249,13 +249,16 @@ impl Chain {
             self.load(context, stream).await?;
         }
         let begun = Instant::now();
-        let series = self.base.as_ref().map(|base| base.point.series);
+        let root = self.base.as_ref().map_or_else(|| *self.new_root.get_or_insert_with(now), |base| base.point.root);
         let Draft { capture, time, kept, has_lost } = self.draft(context, stream, may_merge).await?;
         let Capture { description, fingerprint, state, live, hold, holder, is_memory, .. } = capture;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
         let confirmed_at = confirm(context, stream, own.is_some()).await?;
         let rank = confirmed_at.map_or(0, |time| if self.has_taken_over { time } else { time + SKEW_NS });
+        let series = archive.series(root);
+        // A former leader may have got no further than its watermark, or still be uploading.
+        let time = capture.watermarks.time_in(series).map_or(time, |last| time.max(last + 1));
         let mut name = PointName::after(self.newest, time, rank, PointKind::Partial);
         if let Some(parent) = own.filter(|_| confirmed_at.is_none()) {
             let is_unchanged = self.archived_fingerprint() == Some(fingerprint);
@@ -269,9 +272,6 @@ impl Chain {
             self.before_loss = Some(lost_at);
         }
         let (time, shards, &Stream { shard, place, term, .. }) = (name.time, &*context.shards, stream);
-        let series = series.unwrap_or_else(|| *self.new_series.get_or_insert(time));
-        let watermark =
-            ask(shards, shard, |answer| Task::SetWatermark(place, term, Watermark { series, time }, answer)).await?;
         let ties = ask(shards, shard, |answer| Task::Ties(place, answer)).await?;
         let mut point = Point {
             account: stream.identity.account.clone(),
@@ -293,6 +293,7 @@ impl Chain {
             is_unconfirmed: confirmed_at.is_none(),
             is_memory,
             series,
+            root,
             items_fingerprint: capture.items_fingerprint,
         };
         // A partial point is replaced by its child.
@@ -305,6 +306,10 @@ impl Chain {
             let empty = *partial.insert(PointName { time: time - 1, ..name });
             archive.put(&folder.source, &folder.point(empty), point.encode_to_vec()).await?;
         }
+        // Not before that, or an archive that takes nothing would get a series at each start.
+        let (watermark, damage_removals) = (Watermark { series, time }, capture.damage_removals);
+        let task = |answer| Task::SetWatermark { place, term, watermark, damage_removals, answer };
+        let watermark = ask(shards, shard, task).await?.or(capture.watermarks.latest());
 
         let mut uploads = Uploads::new(context, stream, time);
         let (is_complete, failure) = match self.upload(&mut uploads, &mut point, &live, hold, kept, items).await {

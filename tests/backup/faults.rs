@@ -314,7 +314,7 @@ pub(super) const DOOMED: &str = "to be damaged";
 
 impl Origin {
     /// Stores [`DOOMED`] in `S`, and makes a backup.
-    fn store_doomed(&mut self) {
+    pub(super) fn store_doomed(&mut self) {
         self.api.ask("S", DOOMED);
         // Damage at the end of the log would pass for a write that was cut short.
         self.create("LATER", &json!({}));

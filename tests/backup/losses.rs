@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::faults::DOOMED;
-use super::{Archive, Origin, back_up, files_below, try_back_up};
+use super::streams::fetch;
+use super::{Archive, Origin, SYSTEM, back_up, files_below, try_back_up};
 use crate::operation::metrics::Metrics;
-use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::cluster::{Cluster, ELECTION, Snapshot};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::sandbox::Sandbox;
@@ -213,10 +214,11 @@ fn a_loss_that_the_archive_refuses_at_first_is_not_hidden_by_new_messages_and_a_
 }
 
 #[test]
-fn a_loss_is_not_hidden_by_the_points_of_another_archive_which_are_no_loss_themselves() {
+fn a_loss_is_not_hidden_by_the_points_in_a_copy_of_the_archive_which_are_no_loss_themselves() {
     let ((archive, mut origin), other) = (Origin::backed_up(0, 0), Archive::directory());
     origin.create("OTHER", &json!({}));
     back_up(&origin.server);
+    Snapshot::of(archive.dir.path()).restore(other.dir.path());
     let snapshot = origin.snapshot();
     origin.fill("S", 2, 10);
     back_up(&origin.server);
@@ -283,6 +285,31 @@ fn a_consumer_that_a_damaged_record_has_taken_is_a_loss_of_its_stream_alone() {
     await_streams_with_losses(&origin.server, 1);
     let mut restored = archive.restored(&format!("--stream S --at {}", archive.times_before_losses("S")[0]));
     assert_eq!(restored.api.stream_state("S")["consumer_count"], 1);
+}
+
+#[test]
+fn a_damaged_job_is_a_loss_although_the_server_that_has_dropped_it_is_killed_before_the_next_point() {
+    // After a kill the start meets it, and after a stop the consumer.
+    for signal in [libc::SIGKILL, libc::SIGTERM] {
+        let archive = Archive::directory();
+        let mut origin = Origin::start(&archive, "");
+        origin.create("S", &json!({"retention": "workqueue"}));
+        origin.api.create_consumer("S", "c", &json!({"ack_policy": "explicit"}));
+        origin.store_doomed();
+        let whole = origin.contents("S");
+        origin.fill("S", 1, 10);
+        origin.config.rewrite(&format!("jetstream {{ store_dir: store }}\n{SYSTEM}"));
+        origin.damage(signal);
+        assert_eq!(fetch(&mut origin.api, "S", "c", true), 2);
+        wait_until("it is dropped", TIMEOUT, || origin.api.messages("S") == 0);
+        origin.fill("S", 2, 10);
+        origin.config.rewrite(&Origin::text(&archive, ""));
+        origin.restart();
+        back_up(&origin.server);
+        await_streams_with_losses(&origin.server, 1);
+        let time = archive.times_before_losses("S").remove(0);
+        assert_eq!(archive.restored(&format!("--stream S --at {time}")).contents("S"), whole);
+    }
 }
 
 #[test]

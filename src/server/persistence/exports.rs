@@ -20,7 +20,7 @@ use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::shared::{AssignmentVerdict, Deletion, Description, Identity, SharedLog, Tie};
-use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store, Watermark};
+use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store, Watermark, Watermarks};
 use crate::storage::stream::{Lookup, Stamp};
 use crate::streaming::Streaming;
 
@@ -74,6 +74,7 @@ struct Confirming {
 struct Committing {
     term: Option<u64>,
     watermark: Watermark,
+    damage_removals: u64,
     pending: Option<Pending>,
     answer: Answer<Option<Watermark>>,
 }
@@ -84,6 +85,8 @@ struct Capturing {
     description: Description,
     fingerprint: u64,
     items_fingerprint: u64,
+    watermarks: Watermarks,
+    damage_removals: u64,
     holder: Option<u64>,
     after: u64,
     anchor: AnchorQuery,
@@ -135,12 +138,14 @@ impl Exports {
                 let Some((fingerprint, items_fingerprint, description)) = parts else {
                     return drop(answer.send(Err(Error::Gone)));
                 };
-                let holder = services.holder(place);
+                let (holder, store) = (services.holder(place), &services.logs[place.log].store);
                 let job = Capturing {
                     term,
                     description,
                     fingerprint,
                     items_fingerprint,
+                    watermarks: store.watermarks(place.of),
+                    damage_removals: store.damage_removals(place.of),
                     holder,
                     after,
                     anchor,
@@ -171,11 +176,12 @@ impl Exports {
                 let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
                 let _ = answer.send(ties.ok_or(Error::Gone));
             }
-            Task::SetWatermark(place, .., answer) if place.instance != self.instance => {
+            Task::SetWatermark { place, answer, .. } if place.instance != self.instance => {
                 _ = answer.send(Err(Error::Gone))
             }
-            Task::SetWatermark(place, term, watermark, answer) => {
-                self.jobs.push_back((place, Job::SetWatermark(Committing { term, watermark, pending: None, answer })));
+            Task::SetWatermark { place, term, watermark, damage_removals, answer } => {
+                let job = Committing { term, watermark, damage_removals, pending: None, answer };
+                self.jobs.push_back((place, Job::SetWatermark(job)));
             }
             Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(Error::Gone)),
             Task::Read(place, mut hold, seqs, messages, answer) => {
@@ -235,9 +241,10 @@ impl Capturing {
         let Poll::Ready(anchor) = self.find_anchor(store, of) else {
             return (!self.answer.is_closed()).then_some(self);
         };
-        let (damaged, is_memory) = store.stream(of).map(|it| (it.damaged().collect(), it.config().is_memory()))?;
+        let is_memory = store.stream(of)?.config().is_memory();
         let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
-        let Self { description, fingerprint, items_fingerprint, holder, answer, .. } = *self;
+        let Self { description, fingerprint, items_fingerprint, watermarks, damage_removals, holder, answer, .. } =
+            *self;
         let _ = answer.send(Ok(Capture {
             description,
             fingerprint,
@@ -246,8 +253,8 @@ impl Capturing {
             is_memory,
             state,
             live,
-            watermarks: store.watermarks(of),
-            damaged,
+            watermarks,
+            damage_removals,
             anchor,
             hold,
         }));
@@ -305,6 +312,9 @@ impl Committing {
             return Poll::Ready(Ok(None));
         }
         if self.pending.is_none() {
+            if log.store.damage_removals(of) > self.damage_removals {
+                return Poll::Ready(Err(Error::Failed("damaged messages have left it meanwhile".to_owned())));
+            }
             self.pending = log.store.set_watermark(now, of, self.watermark).map_err(|_| Error::Gone)?;
         }
         match self.pending {

@@ -162,9 +162,9 @@ impl KeyValues {
         apply(self.sets.entry(of).or_default(), record, &mut |_| ())
     }
 
-    /// Removes a value without a record.
-    pub(super) fn forget(&mut self, of: StreamId, key: &[u8]) {
-        self.sets.get_mut(&of).into_iter().for_each(|set| set.remove(key));
+    /// Sets or removes a value without a record.
+    pub(super) fn change_unrecorded(&mut self, of: StreamId, key: &[u8], value: Option<&[u8]>) {
+        self.replay(of, &record_of(key, value)).expect("the record was made here");
     }
 
     pub(super) fn snapshot(&self, of: StreamId, out: &mut Vec<u8>) {

@@ -13,6 +13,7 @@ use super::key_values::KeyValues;
 use super::replica;
 use super::replica::repair::Repairs;
 use super::streams::Streams;
+use super::watermarks::Damage;
 use super::{Access, ConsumerSlot, Options, Store, StreamSlot, decode_meta};
 use crate::base::clock::{Clock, Time};
 use crate::storage::consumer::Consumer;
@@ -130,7 +131,7 @@ impl Store {
         opened.key_values = opening.key_values;
         opened.streams = Streams::recovered(opening.streams);
         opened.repairs.stranded = opening.replicas.stranded;
-        opened.review_watermarks(|of| opening.lacks_any_record || opening.lacking_record.contains(&of));
+        opened.review_watermarks(&opening.damage);
         // A full log may have been writing over the file.
         let is_given_up =
             |no| !opened.log.is_replayed(no) && opened.log.segments().any(|it| it.segment == no && it.live == 0);
@@ -262,10 +263,7 @@ struct Opening {
     orphans: BTreeSet<StreamId>,
     /// Streams that have had no new message since batches were lost.
     behind_gap: BTreeSet<StreamId>,
-    /// Streams without a group that have a damaged record other than of messages.
-    lacking_record: BTreeSet<StreamId>,
-    /// Batches or the record of a set are lost, which may have been of any stream.
-    lacks_any_record: bool,
+    damage: Damage,
     key_values: KeyValues,
     replicas: replica::Recovery,
     /// Of the entries in the snapshots of replicas.
@@ -449,11 +447,8 @@ impl Visitor for Opening {
         if self.streams.get(&run.stream).is_some_and(|slot| slot.replica.is_some()) {
             return self.replicas.damaged(&mut self.streams, run);
         }
-        match run.kind {
-            Kind::StreamMeta | Kind::Removal | Kind::Consumer => _ = self.lacking_record.insert(run.stream),
-            Kind::Protocol => self.lacks_any_record = true,
-            _ => {}
-        }
+        let Damage { streams, sets, .. } = &mut self.damage;
+        if run.kind == Kind::Protocol { sets } else { streams }.insert(run.stream);
         if run.kind == Kind::StreamMeta {
             self.config_lost(run.stream);
         }
@@ -467,7 +462,7 @@ impl Visitor for Opening {
     fn gap(&mut self) {
         self.replicas.gap(&mut self.streams);
         self.behind_gap.extend(self.streams.keys());
-        self.lacks_any_record = true;
+        self.damage.has_gap = true;
         // Any stream may have been updated in what is lost. That matters without limits too: an update completes a restore
         // or an import, and protocols delete what is certainly incomplete.
         for slot in self.streams.values_mut().filter(|slot| slot.replica.is_none()) {

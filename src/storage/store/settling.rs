@@ -53,8 +53,12 @@ impl Store {
     /// Lets a stream do what its limits demand.
     pub(super) fn settle(&mut self, now: &Clock, of: StreamId) {
         let was_throttling = self.throttles_publishers(now, of);
+        let damage_removals = self.damage_removals(of);
         if self.settle_some(now, of) == Lane::Left {
             self.lanes.leave(of);
+        }
+        if self.damage_removals(of) > damage_removals {
+            self.void_watermarks(now, of);
         }
         let Some(slot) = self.streams.slot(of) else { return };
         match slot.draft.throttles_publishers_until(now.tick()) {

@@ -1,13 +1,15 @@
 //! A stream records the time of each point of its backup before that is written, behind all changes that the point has.
 //!
-//! A stream that has gone back, as with a restored volume, lacks that record whatever it has stored since. The watermarks of a replica are
-//! one of its values, and those of the other streams share a set.
+//! A stream that has gone back, as with a restored volume, lacks that record whatever it has stored since. One from which damage takes an
+//! earlier record drops its watermarks. Those of a replica are one of its values, and those of the other streams share a set.
+
+use std::collections::BTreeSet;
 
 use prost::Message as _;
 
-use super::{NotFound, Store};
+use super::{Access, NotFound, Store};
 use crate::base::clock::{Clock, Time};
-use crate::storage::log::{Pending, StreamId, Urgency};
+use crate::storage::log::{Pending, SpaceClass, StreamId, Urgency};
 
 /// The key among the values of a replica, and the one by which the set is found. Its other keys are the numbers of streams.
 pub(super) const KEY: &[u8] = b"watermarks";
@@ -18,8 +20,8 @@ const SERIES_MAX: usize = 8;
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Watermark {
     /// The same for points that follow each other in one archive. Their times ascend, whatever the clocks say.
-    #[prost(sfixed64, tag = 1)]
-    pub(crate) series: i64,
+    #[prost(fixed64, tag = 1)]
+    pub(crate) series: u64,
     #[prost(sfixed64, tag = 2)]
     pub(crate) time: Time,
 }
@@ -31,9 +33,26 @@ pub(crate) struct Watermarks {
     all: Vec<Watermark>,
 }
 
+/// Whose records opening has missed, of those without a group.
+#[derive(Default)]
+pub(super) struct Damage {
+    pub(super) streams: BTreeSet<StreamId>,
+    pub(super) sets: BTreeSet<StreamId>,
+    /// Whole batches are lost.
+    pub(super) has_gap: bool,
+}
+
 impl Watermarks {
+    pub(crate) fn latest(&self) -> Option<Watermark> {
+        self.all.first().copied()
+    }
+
+    pub(crate) fn time_in(&self, series: u64) -> Option<Time> {
+        self.all.iter().find(|it| it.series == series).map(|it| it.time)
+    }
+
     pub(crate) fn covers(&self, Watermark { series, time }: Watermark) -> bool {
-        self.all.iter().any(|it| it.series == series && it.time >= time)
+        self.time_in(series) >= Some(time)
     }
 
     /// The same for a point whose series is not known.
@@ -54,7 +73,12 @@ impl Store {
         self.encoded_watermarks(of).and_then(|value| Watermarks::decode(value).ok()).unwrap_or_default()
     }
 
-    /// Returns `None` if the disks have no room for it.
+    /// See [`Draft::damage_removals`](crate::storage::stream::Draft::damage_removals).
+    pub(crate) fn damage_removals(&self, of: StreamId) -> u64 {
+        self.streams.slot(of).map_or(0, |slot| slot.draft.damage_removals())
+    }
+
+    /// Returns `None` if the disks have no room for it. It may take what an acknowledgement may.
     ///
     /// # Errors
     /// There is no such stream, or it follows.
@@ -64,14 +88,15 @@ impl Store {
         of: StreamId,
         watermark: Watermark,
     ) -> Result<Option<Pending>, NotFound> {
-        let is_replica = self.streams.slot(of).ok_or(NotFound)?.replica.is_some();
-        let mut all = self.watermarks(of);
-        let former_bytes = all.encoded_len();
-        all.set(watermark);
-        let value = all.encode_to_vec();
-        if !self.has_room_for_consumer(of, value.len(), former_bytes) {
+        let slot = self.streams.slot(of).ok_or(NotFound)?;
+        let (is_memory, is_replica) = (slot.stream.config().is_memory(), slot.replica.is_some());
+        let is_exhausted = slot.leader().is_some_and(|leader| leader.has_exhausted_followers);
+        if !is_memory && (is_exhausted || !self.log.has_space_for(SpaceClass::SmallRecords)) {
             return Ok(None);
         }
+        let mut all = self.watermarks(of);
+        all.set(watermark);
+        let value = all.encode_to_vec();
         if is_replica {
             return self.put(now, of, KEY, &value, Urgency::Now).map(Some);
         }
@@ -79,7 +104,23 @@ impl Store {
         if self.value(set, KEY).is_none() {
             self.put(now, set, KEY, b"", Urgency::RideAlong)?;
         }
+        if is_memory {
+            self.key_values.change_unrecorded(set, &key_in_set(of), Some(&value));
+            return Ok(Some(Pending::NONE));
+        }
         self.put(now, set, &key_in_set(of), &value, Urgency::Now).map(Some)
+    }
+
+    /// A stream has just removed damaged messages. After a restart or a transfer, nothing else tells that from other removals.
+    pub(super) fn void_watermarks(&mut self, now: &Clock, of: StreamId) {
+        if self.commits.access() != Access::ReadWrite || self.encoded_watermarks(of).is_none() {
+            return;
+        }
+        let outcome = match self.watermark_set().filter(|_| self.replica(of).is_none()) {
+            Some(set) => self.unset(now, set, &key_in_set(of), Urgency::Now),
+            None => self.unset(now, of, KEY, Urgency::Now),
+        };
+        outcome.expect("they were there a moment ago");
     }
 
     pub(super) fn encoded_watermarks(&self, of: StreamId) -> Option<&[u8]> {
@@ -93,15 +134,19 @@ impl Store {
     /// Takes those of a stream out of the set. That needs no record, since opening does it again until there is a checkpoint.
     pub(super) fn forget_watermarks(&mut self, of: StreamId) {
         if let Some(set) = self.watermark_set() {
-            self.key_values.forget(set, &key_in_set(of));
+            self.key_values.change_unrecorded(set, &key_in_set(of), None);
         }
     }
 
     /// At opening: forgets those of streams that are gone, have become replicas, or may lack a record from before their watermark.
-    pub(super) fn review_watermarks(&mut self, lacks_record: impl Fn(StreamId) -> bool) {
-        let keys = self.watermark_set().into_iter().flat_map(|set| self.values(set)).map(|(key, _)| key);
-        let streams = keys.filter_map(|key| StreamId::new(u64::from_be_bytes(key.try_into().ok()?)));
-        let is_void = |of: &StreamId| self.stream(*of).is_none() || self.replica(*of).is_some() || lacks_record(*of);
+    pub(super) fn review_watermarks(&mut self, damage: &Damage) {
+        let Some(set) = self.watermark_set() else { return };
+        // A value of another set may have been of any stream.
+        let affects_all = damage.has_gap || damage.sets.iter().any(|damaged| *damaged != set);
+        let streams = self.values(set).filter_map(|(key, _)| StreamId::new(u64::from_be_bytes(key.try_into().ok()?)));
+        let is_void = |of: &StreamId| {
+            affects_all || damage.streams.contains(of) || self.stream(*of).is_none() || self.replica(*of).is_some()
+        };
         Vec::from_iter(streams.filter(is_void)).into_iter().for_each(|of| self.forget_watermarks(of));
     }
 

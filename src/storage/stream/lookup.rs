@@ -25,11 +25,6 @@ impl Stream {
         self.losses.damaged.contains(seq)
     }
 
-    /// All for which [`Stream::was_damaged`] holds.
-    pub(crate) fn damaged(&self) -> impl Iterator<Item = std::ops::RangeInclusive<u64>> {
-        self.losses.damaged.ranges_in(0..=self.last)
-    }
-
     /// The first message at or after `from`.
     #[must_use]
     pub(crate) fn next(&self, from: u64) -> Lookup {

@@ -62,7 +62,7 @@ pub(in crate::storage::store) struct Leadership {
     proof: Option<Durable>,
     /// No majority would take messages.
     pub(in crate::storage::store) has_full_followers: bool,
-    has_exhausted_followers: bool,
+    pub(in crate::storage::store) has_exhausted_followers: bool,
     /// Consumers that wait for a commit, in order.
     unproven: VecDeque<(Pending, ConsumerKey)>,
     lease_end: Tick,

@@ -239,6 +239,9 @@ impl Store {
         }
         let messages = before - draft.messages();
         self.writer().decided(of, &[]);
+        if messages > 0 {
+            self.void_watermarks(now, of);
+        }
         self.repairs.lost += messages;
         self.agenda.notices.extend((messages > 0).then_some(Notice::Lost { stream: of, messages, first, last }));
         true
