@@ -17,8 +17,7 @@ pub(super) struct Base {
     pub(super) point: Point,
     pub(super) live: Live,
     kinship: Kinship,
-    /// That which the stream must have. If its own was refused, only its writer knows to expect the one before.
-    watermark: Option<Watermark>,
+    proof: Proof,
     /// Otherwise `point` has only those of its objects that the archive still has.
     pub(super) is_whole: bool,
 }
@@ -36,9 +35,17 @@ enum Kinship {
     Doubtful,
 }
 
+/// What shows that a stream has lost nothing of a point.
+#[derive(Clone, Copy)]
+pub(super) enum Proof {
+    Watermark(Watermark),
+    /// The store has refused that. As long as the same leader serves the stream, only damage can take anything.
+    DamageRemovals(u64),
+}
+
 impl Base {
-    pub(super) fn written(name: PointName, point: Point, live: Live, watermark: Option<Watermark>) -> Self {
-        Self { name, point, live, kinship: Kinship::Known, watermark, is_whole: true }
+    pub(super) fn written(name: PointName, point: Point, live: Live, proof: Proof) -> Self {
+        Self { name, point, live, kinship: Kinship::Known, proof, is_whole: true }
     }
 
     pub(super) fn read(name: PointName, point: Point, live: Live, present: &Outline) -> Self {
@@ -50,7 +57,7 @@ impl Base {
         } else {
             Kinship::Possible
         };
-        Self { name, point, live, kinship, watermark: Some(watermark), is_whole: true }
+        Self { name, point, live, kinship, proof: Proof::Watermark(watermark), is_whole: true }
     }
 
     /// A stream that is listed with it needs no point.
@@ -88,7 +95,11 @@ impl Base {
                 && self.point.config == capture.description.config
                 && self.point.items_fingerprint == capture.items_fingerprint
         };
-        *follows == Ok(false) || self.watermark.is_some_and(|own| !capture.watermarks.covers(own)) && !has_all()
+        let is_proven = match self.proof {
+            Proof::Watermark(own) => capture.watermarks.covers(own),
+            Proof::DamageRemovals(count) => capture.damage_removals == count,
+        };
+        *follows == Ok(false) || !is_proven && !has_all()
     }
 
     /// Whether the stream has come from here.

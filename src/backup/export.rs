@@ -62,14 +62,14 @@ pub(crate) enum Task {
     CheckAssignment(Identity, oneshot::Sender<AssignmentVerdict>),
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
-    /// Gives it back once it is committed. `None` if the log is full or fails, which must not hold the backup up.
+    /// Answers once it is committed, or with `false` if the log is full or fails, which must not hold the backup up.
     SetWatermark {
         place: Place,
         term: Option<u64>,
         watermark: Watermark,
         /// As captured. It fails after another one, which the watermark would hide.
         damage_removals: u64,
-        answer: Answer<Option<Watermark>>,
+        answer: Answer<bool>,
     },
     /// Appends the next of the held messages with these numbers to those that are given.
     Read(Place, Hold, RangeInclusive<u64>, Messages, Answer<Slice>),

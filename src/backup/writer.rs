@@ -16,7 +16,7 @@ use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
-use super::base::Base;
+use super::base::{Base, Proof};
 use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
 use super::losses::Losses;
@@ -309,7 +309,8 @@ impl Chain {
         // Not before that, or an archive that takes nothing would get a series at each start.
         let (watermark, damage_removals) = (Watermark { series, time }, capture.damage_removals);
         let task = |answer| Task::SetWatermark { place, term, watermark, damage_removals, answer };
-        let watermark = ask(shards, shard, task).await?.or(capture.watermarks.latest());
+        let is_recorded = ask(shards, shard, task).await?;
+        let proof = if is_recorded { Proof::Watermark(watermark) } else { Proof::DamageRemovals(damage_removals) };
 
         let mut uploads = Uploads::new(context, stream, time);
         let (is_complete, failure) = match self.upload(&mut uploads, &mut point, &live, hold, kept, items).await {
@@ -332,8 +333,7 @@ impl Chain {
         }
         self.has_taken_over |= confirmed_at.is_some();
         self.complete_at = is_complete.then_some(time).or(self.complete_at);
-        (self.newest, self.base, self.wants_full) =
-            (Some(name), Some(Base::written(name, point, live, watermark)), false);
+        (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live, proof)), false);
         Ok(Written { covered: is_complete.then_some(begun), failure })
     }
 

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{Archive, Origin, SYSTEM, back_up, files_below, try_back_up};
+use super::{Archive, DOOMED, Origin, SYSTEM, back_up, damage, files_below, try_back_up};
 use crate::cluster::network::{Flow, Network};
 use crate::operation::metrics::Metrics;
 use crate::support::cluster::{ELECTION, Snapshot};
 use crate::support::config::Config;
+use crate::support::js_api::JsApi;
 use crate::support::sandbox::Sandbox;
 use crate::support::small_disk::SmallDisk;
 use crate::support::{TIMEOUT, run_within, wait_until};
@@ -309,9 +310,6 @@ fn a_mirror_that_passes_over_numbers_and_removes_messages_has_lost_nothing() {
     assert!(!archive.run("backup list", 0).contains("has lost"));
 }
 
-/// The text of a message that [`Origin::damage`] spoils.
-pub(super) const DOOMED: &str = "to be damaged";
-
 impl Origin {
     /// Stores [`DOOMED`] in `S`, and makes a backup.
     pub(super) fn store_doomed(&mut self) {
@@ -322,17 +320,10 @@ impl Origin {
         back_up(&self.server);
     }
 
-    /// Does that between the end by `signal` and a start.
+    /// See [`damage`].
     pub(super) fn damage(&mut self, signal: i32) {
-        self.server.signal(signal);
-        self.server.wait_exit(TIMEOUT).expect("it ends");
-        for path in files_below(&self.server.dir().join("store")) {
-            if let Some(at) = memchr::memmem::find(&fs::read(&path).expect("a file"), DOOMED.as_bytes()) {
-                let file = fs::File::options().write(true).open(&path);
-                file.and_then(|file| file.write_all_at(b"#", at as u64)).expect("it can be written");
-            }
-        }
-        self.restart();
+        damage(&mut self.server, signal);
+        self.api = JsApi::new(self.server.requester());
     }
 }
 

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::faults::DOOMED;
 use super::streams::fetch;
-use super::{Archive, Origin, SYSTEM, back_up, files_below, try_back_up};
+use super::{Archive, DOOMED, Origin, SYSTEM, back_up, files_below, try_back_up};
 use crate::operation::metrics::Metrics;
 use crate::support::cluster::{Cluster, ELECTION, Snapshot};
 use crate::support::config::Config;

@@ -11,6 +11,7 @@ mod streams;
 mod tiering;
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +25,9 @@ use crate::support::{Finished, Server, TIMEOUT, run, run_within, skip_on_peer};
 
 /// Clients without credentials stay in the default account.
 pub(crate) const SYSTEM: &str = "accounts { SYS { users: [{user: SYS, password: x}] } }\nsystem_account: SYS\n";
+
+/// The text of a message that [`damage`] spoils.
+pub(crate) const DOOMED: &str = "to be damaged";
 
 /// Where a backup goes, and what a command needs to read it.
 pub(crate) struct Archive {
@@ -188,6 +192,19 @@ impl Origin {
             .chain(std::iter::from_fn(next))
             .collect()
     }
+}
+
+/// Spoils [`DOOMED`] in the store between the end by `signal` and a start.
+pub(crate) fn damage(server: &mut Server, signal: i32) {
+    server.signal(signal);
+    server.wait_exit(TIMEOUT).expect("it ends");
+    for path in files_below(&server.dir().join("store")) {
+        if let Some(at) = memchr::memmem::find(&fs::read(&path).expect("a file"), DOOMED.as_bytes()) {
+            let file = fs::File::options().write(true).open(&path);
+            file.and_then(|file| file.write_all_at(b"#", at as u64)).expect("it can be written");
+        }
+    }
+    server.restart_same_port();
 }
 
 fn try_back_up(server: &Server, flags: &[&str]) -> Finished {

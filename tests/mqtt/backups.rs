@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::device::{DUP, Hello, PUBCOMP, PUBREC, PUBREL, QOS1, QOS2, RETAIN, text};
 use super::failover::{self, STREAM};
 use super::{start, start_with};
-use crate::backup::{Archive, SYSTEM, back_up};
+use crate::backup::{Archive, DOOMED, SYSTEM, back_up, damage};
 use crate::jetstream::archives::{chunks, entry, entry_with_headers};
 use crate::support::cluster::Snapshot;
 use crate::support::js_api::JsApi;
@@ -100,6 +100,26 @@ fn a_session_that_a_restored_volume_lacks_is_a_loss() {
     assert!(!archive.run("backup list", 0).contains("has lost"));
     server.kill();
     snapshot.restore(&store);
+    server.restart_same_port();
+    back_up(&server);
+    assert!(archive.run("backup list", 0).contains("it has lost changes"));
+}
+
+#[test]
+fn a_queued_message_that_is_dropped_for_damage_is_a_loss() {
+    let archive = Archive::directory();
+    let (_config, mut server) = start_with("", &format!("{SYSTEM}{}", archive.block("")));
+    let mut subscriber = Hello::persistent("s").connect(&server);
+    subscriber.subscribe("a", 1);
+    subscriber.disconnect();
+    let mut publisher = Hello::clean("p").connect(&server);
+    [DOOMED, "sound"].into_iter().for_each(|payload| publisher.publish(QOS1, "a", payload));
+    back_up(&server);
+    damage(&mut server, libc::SIGTERM);
+    back_up(&server);
+    assert!(!archive.run("backup list", 0).contains("has lost"));
+    assert!(Hello::persistent("s").connect(&server).receive().ends_with(" a sound"));
+    await_stored(&server, 1);
     server.restart_same_port();
     back_up(&server);
     assert!(archive.run("backup list", 0).contains("it has lost changes"));

@@ -76,7 +76,7 @@ struct Committing {
     watermark: Watermark,
     damage_removals: u64,
     pending: Option<Pending>,
-    answer: Answer<Option<Watermark>>,
+    answer: Answer<bool>,
 }
 
 #[derive(Debug)]
@@ -304,12 +304,12 @@ impl Committing {
         self.answer.send(outcome).ok().and(None)
     }
 
-    fn poll(&mut self, now: &Clock, log: &mut SharedLog, of: StreamId) -> Poll<Result<Option<Watermark>, Error>> {
+    fn poll(&mut self, now: &Clock, log: &mut SharedLog, of: StreamId) -> Poll<Result<bool, Error>> {
         if !self.term.map_or(log.groups.term(of).is_none(), |term| leads(log, of, term)) {
             return Poll::Ready(Err(Error::Gone));
         }
         if log.is_stopped() {
-            return Poll::Ready(Ok(None));
+            return Poll::Ready(Ok(false));
         }
         if self.pending.is_none() {
             if log.store.damage_removals(of) > self.damage_removals {
@@ -319,7 +319,7 @@ impl Committing {
         }
         match self.pending {
             Some(pending) if !log.store.is_committed(of, pending) => Poll::Pending,
-            pending => Poll::Ready(Ok(pending.and(Some(self.watermark)))),
+            pending => Poll::Ready(Ok(pending.is_some())),
         }
     }
 }

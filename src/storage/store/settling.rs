@@ -27,6 +27,8 @@ pub(super) struct Gathering {
     from: u64,
     /// Runs that hold messages of the block, each with the numbers that count.
     runs: Vec<(Range<u64>, Arc<DecodedRun>)>,
+    /// One that cannot be read is still in its stream.
+    lacks_living: bool,
 }
 
 /// What becomes of the [lane](Lanes) of a stream that has one.
@@ -53,12 +55,8 @@ impl Store {
     /// Lets a stream do what its limits demand.
     pub(super) fn settle(&mut self, now: &Clock, of: StreamId) {
         let was_throttling = self.throttles_publishers(now, of);
-        let damage_removals = self.damage_removals(of);
         if self.settle_some(now, of) == Lane::Left {
             self.lanes.leave(of);
-        }
-        if self.damage_removals(of) > damage_removals {
-            self.void_watermarks(now, of);
         }
         let Some(slot) = self.streams.slot(of) else { return };
         match slot.draft.throttles_publishers_until(now.tick()) {
@@ -150,6 +148,9 @@ impl Store {
                     self.tiering().write_off(now, of);
                     return false;
                 };
+                if gathering.lacks_living {
+                    self.note_damage_removal(now, of);
+                }
                 let details = gathering.details();
                 self.writer()
                     .decide_unasked(now, of, |stream, draft, recorder| draft.supply(stream, now, details, recorder));
@@ -164,7 +165,7 @@ impl Reader<'_> {
     fn gather(&mut self, of: StreamId, block: &Block) -> Option<Box<Gathering>> {
         let kept = self.streams.slot_mut(of)?.gathering.take();
         let kept = kept.filter(|kept| kept.block == *block);
-        let anew = || Box::new(Gathering { block: *block, from: block.from, runs: Vec::new() });
+        let anew = || Box::new(Gathering { block: *block, from: block.from, runs: Vec::new(), lacks_living: false });
         let mut gathering = kept.unwrap_or_else(anew);
         loop {
             let needed = self.streams.slot(of)?.stream.next_needed(gathering.from);
@@ -176,7 +177,11 @@ impl Reader<'_> {
                     self.streams.slot_mut(of)?.gathering = Some(gathering);
                     return None;
                 }
-                Fetched::Lost(upto) => gathering.from = upto.unwrap_or(seq).max(seq) + 1,
+                Fetched::Lost(upto) => {
+                    let upto = upto.unwrap_or(seq).max(seq);
+                    gathering.lacks_living |= self.streams.slot(of)?.stream.live_in(seq..=upto.min(block.upto)) > 0;
+                    gathering.from = upto + 1;
+                }
                 Fetched::Run(run) => {
                     let stream = &self.streams.slot(of)?.stream;
                     // A replica that damage has put back needs messages which cleaning had left out of this run. Each

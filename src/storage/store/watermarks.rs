@@ -43,10 +43,6 @@ pub(super) struct Damage {
 }
 
 impl Watermarks {
-    pub(crate) fn latest(&self) -> Option<Watermark> {
-        self.all.first().copied()
-    }
-
     pub(crate) fn time_in(&self, series: u64) -> Option<Time> {
         self.all.iter().find(|it| it.series == series).map(|it| it.time)
     }
@@ -73,9 +69,9 @@ impl Store {
         self.encoded_watermarks(of).and_then(|value| Watermarks::decode(value).ok()).unwrap_or_default()
     }
 
-    /// See [`Draft::damage_removals`](crate::storage::stream::Draft::damage_removals).
+    /// How often [`Store::note_damage_removal`] has been called since the opening.
     pub(crate) fn damage_removals(&self, of: StreamId) -> u64 {
-        self.streams.slot(of).map_or(0, |slot| slot.draft.damage_removals())
+        self.streams.slot(of).map_or(0, |slot| slot.damage_removals)
     }
 
     /// Returns `None` if the disks have no room for it. It may take what an acknowledgement may.
@@ -111,8 +107,10 @@ impl Store {
         self.put(now, set, &key_in_set(of), &value, Urgency::Now).map(Some)
     }
 
-    /// A stream has just removed damaged messages. After a restart or a transfer, nothing else tells that from other removals.
-    pub(super) fn void_watermarks(&mut self, now: &Clock, of: StreamId) {
+    /// Comes right before a message is given up because it is damaged. After a restart or a transfer, only the missing watermarks tell
+    /// that from other removals.
+    pub(crate) fn note_damage_removal(&mut self, now: &Clock, of: StreamId) {
+        self.streams.slot_mut(of).into_iter().for_each(|slot| slot.damage_removals += 1);
         if self.commits.access() != Access::ReadWrite || self.encoded_watermarks(of).is_none() {
             return;
         }

@@ -127,6 +127,10 @@ impl Work<'_, '_> {
             Ok(Got::Unreadable(error)) => {
                 let account = &self.writer.streams[self.of].account_name;
                 tracing::error!("MQTT: a message of account '{account}' is not delivered: {error}");
+                // A retained one stays in the stream.
+                if prefix == QUEUED_PREFIX {
+                    self.context.store.note_damage_removal(self.context.now, self.of);
+                }
                 Ok(None)
             }
             _ => Ok(found),

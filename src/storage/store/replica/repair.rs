@@ -232,6 +232,9 @@ impl Store {
             return false;
         }
         let removes = all_lack && slot.leader().is_some();
+        if removes && slot.stream.live_in(first..=last) > 0 {
+            self.note_damage_removal(now, of);
+        }
         let Some((stream, draft, mut recorder)) = self.writer().decide(now, of) else { return false };
         let before = draft.messages();
         if !draft.on(stream).lose(first..=last, removes, &mut recorder) {
@@ -239,9 +242,6 @@ impl Store {
         }
         let messages = before - draft.messages();
         self.writer().decided(of, &[]);
-        if messages > 0 {
-            self.void_watermarks(now, of);
-        }
         self.repairs.lost += messages;
         self.agenda.notices.extend((messages > 0).then_some(Notice::Lost { stream: of, messages, first, last }));
         true

@@ -86,7 +86,6 @@ pub struct Draft {
     catch_up: CatchUp,
     /// Nothing more is read before the changes up to this number are applied: a read has missed messages.
     missed_upto: u64,
-    damage_removals: u64,
     /// What the block that was asked for is read for.
     search: Option<Box<BlockSearch>>,
     gathers: Vec<Gather>,
@@ -223,11 +222,6 @@ impl Draft {
     #[must_use]
     pub fn messages(&self) -> u64 {
         self.messages
-    }
-
-    /// How often it has removed living messages because they were damaged.
-    pub(crate) fn damage_removals(&self) -> u64 {
-        self.damage_removals
     }
 
     /// Bytes of the messages. Those that were removed count until that is [settled](Draft::settle).

@@ -154,7 +154,6 @@ impl<'a> Decider<'a> {
         if !cause.is_damage() && self.live_in(range.clone()) == self.draft.messages {
             return self.clear(cause);
         }
-        self.draft.damage_removals += u64::from(cause.is_damage() && self.live_in(range.clone()) > 0);
         let known = [first..=last.min(self.stream.head.upto()), first.max(self.stream.last + 1)..=last];
         for known in known {
             let mut seq = self.next_live(*known.start());
