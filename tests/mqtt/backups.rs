@@ -118,8 +118,9 @@ fn a_queued_message_that_is_dropped_for_damage_is_a_loss() {
     damage(&mut server, libc::SIGTERM);
     back_up(&server);
     assert!(!archive.run("backup list", 0).contains("has lost"));
-    assert!(Hello::persistent("s").connect(&server).receive().ends_with(" a sound"));
-    await_stored(&server, 1);
+    let mut subscriber = Hello::persistent("s").connect(&server);
+    assert!(subscriber.receive().ends_with(" a sound"));
+    await_stored(&server, 0);
     server.restart_same_port();
     back_up(&server);
     assert!(archive.run("backup list", 0).contains("it has lost changes"));

@@ -308,13 +308,13 @@ impl Committing {
         if !self.term.map_or(log.groups.term(of).is_none(), |term| leads(log, of, term)) {
             return Poll::Ready(Err(Error::Gone));
         }
+        if log.store.damage_removals(of) > self.damage_removals {
+            return Poll::Ready(Err(Error::Failed("damaged messages have left it meanwhile".to_owned())));
+        }
         if log.is_stopped() {
             return Poll::Ready(Ok(false));
         }
         if self.pending.is_none() {
-            if log.store.damage_removals(of) > self.damage_removals {
-                return Poll::Ready(Err(Error::Failed("damaged messages have left it meanwhile".to_owned())));
-            }
             self.pending = log.store.set_watermark(now, of, self.watermark).map_err(|_| Error::Gone)?;
         }
         match self.pending {

@@ -127,8 +127,8 @@ impl Work<'_, '_> {
             Ok(Got::Unreadable(error)) => {
                 let account = &self.writer.streams[self.of].account_name;
                 tracing::error!("MQTT: a message of account '{account}' is not delivered: {error}");
-                // A retained one stays in the stream.
-                if prefix == QUEUED_PREFIX {
+                // A retained one stays in the stream, and one that has left it was noted then.
+                if prefix == QUEUED_PREFIX && self.context.store.stream(self.of).is_some_and(|it| it.is_live(seq)) {
                     self.context.store.note_damage_removal(self.context.now, self.of);
                 }
                 Ok(None)
