@@ -160,7 +160,7 @@ pub(crate) struct Capture {
     pub(crate) state: State,
     pub(crate) live: Live,
     pub(crate) watermarks: Watermarks,
-    /// See [`Store::damage_removals`](crate::storage::store::Store::damage_removals).
+    /// How often it has given up damaged messages since its store was opened.
     pub(crate) damage_removals: u64,
     /// A message whose time shows whether its number was given again.
     pub(crate) anchor: Result<Option<Stamp>>,

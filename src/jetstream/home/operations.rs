@@ -198,7 +198,7 @@ forward! {
     fn remove(now: &Clock, of: StreamId, seq: u64) -> Result<Pending, Refused>;
     fn erase(now: &Clock, of: StreamId, seq: u64) -> Result<Option<Pending>, Refused>;
     fn purge(now: &Clock, of: StreamId, purge: &Purge<'_>) -> Result<Option<Purged>, Refused>;
-    fn note_damage_removal(now: &Clock, of: StreamId);
+    fn note_damage_removal(now: &Clock, of: StreamId) => watermarking();
     fn create_set() -> StreamId;
     fn record_consumers_of(now: &Clock, of: StreamId) -> Option<bool> => replicator();
 }

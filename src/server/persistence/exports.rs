@@ -138,14 +138,14 @@ impl Exports {
                 let Some((fingerprint, items_fingerprint, description)) = parts else {
                     return drop(answer.send(Err(Error::Gone)));
                 };
-                let (holder, store) = (services.holder(place), &services.logs[place.log].store);
+                let (holder, marking) = (services.holder(place), services.logs[place.log].store.watermarking());
                 let job = Capturing {
                     term,
                     description,
                     fingerprint,
                     items_fingerprint,
-                    watermarks: store.watermarks(place.of),
-                    damage_removals: store.damage_removals(place.of),
+                    watermarks: marking.get(place.of),
+                    damage_removals: marking.damage_removals(place.of),
                     holder,
                     after,
                     anchor,
@@ -308,14 +308,14 @@ impl Committing {
         if !self.term.map_or(log.groups.term(of).is_none(), |term| leads(log, of, term)) {
             return Poll::Ready(Err(Error::Gone));
         }
-        if log.store.damage_removals(of) > self.damage_removals {
+        if log.store.watermarking().damage_removals(of) > self.damage_removals {
             return Poll::Ready(Err(Error::Failed("damaged messages have left it meanwhile".to_owned())));
         }
         if log.is_stopped() {
             return Poll::Ready(Ok(false));
         }
         if self.pending.is_none() {
-            self.pending = log.store.set_watermark(now, of, self.watermark).map_err(|_| Error::Gone)?;
+            self.pending = log.store.watermarking().set(now, of, self.watermark).map_err(|_| Error::Gone)?;
         }
         match self.pending {
             Some(pending) if !log.store.is_committed(of, pending) => Poll::Pending,
@@ -457,13 +457,10 @@ impl Services<'_> {
         items_fingerprint(&self.logs[place.log].store, place.of, self.identify(place)?.2?)
     }
 
-    fn outline(&self, Place { log, of, .. }: Place) -> Option<Outline> {
-        let store = &self.logs[log].store;
-        store.stream(of).map(|it| Outline {
-            live: it.live(),
-            last_time: it.last_time(),
-            watermarks: store.watermarks(of),
-        })
+    fn outline(&mut self, Place { log, of, .. }: Place) -> Option<Outline> {
+        let store = &mut self.logs[log].store;
+        let watermarks = store.watermarking().get(of);
+        store.stream(of).map(|it| Outline { live: it.live(), last_time: it.last_time(), watermarks })
     }
 
     fn describe(&mut self, Place { log, of, .. }: Place) -> Option<Description> {

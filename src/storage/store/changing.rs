@@ -79,7 +79,7 @@ impl Store {
         outlet: &mut impl super::Outlet,
     ) -> Result<Pending, NotFound> {
         let mut slot = self.streams.remove(of).ok_or(NotFound)?;
-        self.forget_watermarks(of);
+        self.watermarking().forget(of);
         for (number, consumer) in &mut slot.consumers {
             consumer.consumer.end_requests(Ended::Deleted);
             let key = super::ConsumerKey { stream: of, number: *number };

@@ -300,8 +300,6 @@ struct StreamSlot {
     account: u32,
     /// [`Stream::index_bytes`], as the protocol has heard of them.
     noted_index_bytes: usize,
-    /// See [`Store::damage_removals`].
-    damage_removals: u64,
     /// `None` for a stream without a group.
     replica: Option<Box<Replica>>,
 }
@@ -613,7 +611,6 @@ impl StreamSlot {
             got: u64::MAX,
             account: 0,
             noted_index_bytes: 0,
-            damage_removals: 0,
             replica: None,
         })
     }

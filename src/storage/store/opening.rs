@@ -131,7 +131,7 @@ impl Store {
         opened.key_values = opening.key_values;
         opened.streams = Streams::recovered(opening.streams);
         opened.repairs.stranded = opening.replicas.stranded;
-        opened.review_watermarks(&opening.damage);
+        opened.watermarking().review(&opening.damage);
         // A full log may have been writing over the file.
         let is_given_up =
             |no| !opened.log.is_replayed(no) && opened.log.segments().any(|it| it.segment == no && it.live == 0);

@@ -149,7 +149,7 @@ impl Store {
                     return false;
                 };
                 if gathering.lacks_living {
-                    self.note_damage_removal(now, of);
+                    self.watermarking().note_damage_removal(now, of);
                 }
                 let details = gathering.details();
                 self.writer()

@@ -30,6 +30,8 @@ pub(crate) struct Streams {
     /// Streams whose size has changed without a request.
     resized: Vec<StreamId>,
     pub(super) uploads: BTreeMap<StreamId, Upload>,
+    /// See [`Watermarking::damage_removals`](super::watermarks::Watermarking::damage_removals).
+    pub(super) damage_removals: BTreeMap<StreamId, u64>,
 }
 
 impl Streams {
@@ -51,6 +53,7 @@ impl Streams {
 
     pub(super) fn remove(&mut self, of: StreamId) -> Option<Box<StreamSlot>> {
         self.uploads.remove(&of);
+        self.damage_removals.remove(&of);
         self.slots.remove(&of).inspect(|slot| self.memory_bytes -= slot.memory.bytes())
     }
 

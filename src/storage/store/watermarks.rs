@@ -33,6 +33,9 @@ pub(crate) struct Watermarks {
     all: Vec<Watermark>,
 }
 
+/// The watermarks of a store's streams.
+pub(crate) struct Watermarking<'a>(&'a mut Store);
+
 /// Whose records opening has missed, of those without a group.
 #[derive(Default)]
 pub(super) struct Damage {
@@ -64,92 +67,93 @@ impl Watermarks {
 }
 
 impl Store {
+    pub(crate) fn watermarking(&mut self) -> Watermarking<'_> {
+        Watermarking(self)
+    }
+}
+
+impl Watermarking<'_> {
     /// A follower has none.
-    pub(crate) fn watermarks(&self, of: StreamId) -> Watermarks {
-        self.encoded_watermarks(of).and_then(|value| Watermarks::decode(value).ok()).unwrap_or_default()
+    pub(crate) fn get(&self, of: StreamId) -> Watermarks {
+        self.encoded(of).and_then(|value| Watermarks::decode(value).ok()).unwrap_or_default()
     }
 
-    /// How often [`Store::note_damage_removal`] has been called since the opening.
+    /// How often [`Self::note_damage_removal`] has been called since the opening.
     pub(crate) fn damage_removals(&self, of: StreamId) -> u64 {
-        self.streams.slot(of).map_or(0, |slot| slot.damage_removals)
+        self.0.streams.damage_removals.get(&of).copied().unwrap_or(0)
     }
 
     /// Returns `None` if the disks have no room for it. It may take what an acknowledgement may.
     ///
     /// # Errors
     /// There is no such stream, or it follows.
-    pub(crate) fn set_watermark(
-        &mut self,
-        now: &Clock,
-        of: StreamId,
-        watermark: Watermark,
-    ) -> Result<Option<Pending>, NotFound> {
-        let slot = self.streams.slot(of).ok_or(NotFound)?;
+    pub(crate) fn set(&mut self, now: &Clock, of: StreamId, watermark: Watermark) -> Result<Option<Pending>, NotFound> {
+        let slot = self.0.streams.slot(of).ok_or(NotFound)?;
         let (is_memory, is_replica) = (slot.stream.config().is_memory(), slot.replica.is_some());
         let is_exhausted = slot.leader().is_some_and(|leader| leader.has_exhausted_followers);
-        if !is_memory && (is_exhausted || !self.log.has_space_for(SpaceClass::SmallRecords)) {
+        if !is_memory && (is_exhausted || !self.0.log.has_space_for(SpaceClass::SmallRecords)) {
             return Ok(None);
         }
-        let mut all = self.watermarks(of);
+        let mut all = self.get(of);
         all.set(watermark);
         let value = all.encode_to_vec();
         if is_replica {
-            return self.put(now, of, KEY, &value, Urgency::Now).map(Some);
+            return self.0.put(now, of, KEY, &value, Urgency::Now).map(Some);
         }
-        let set = self.watermark_set().unwrap_or_else(|| self.create_set());
-        if self.value(set, KEY).is_none() {
-            self.put(now, set, KEY, b"", Urgency::RideAlong)?;
+        let set = self.shared_set().unwrap_or_else(|| self.0.create_set());
+        if self.0.value(set, KEY).is_none() {
+            self.0.put(now, set, KEY, b"", Urgency::RideAlong)?;
         }
         if is_memory {
-            self.key_values.change_unrecorded(set, &key_in_set(of), Some(&value));
+            self.0.key_values.change_unrecorded(set, &key_in_set(of), Some(&value));
             return Ok(Some(Pending::NONE));
         }
-        self.put(now, set, &key_in_set(of), &value, Urgency::Now).map(Some)
+        self.0.put(now, set, &key_in_set(of), &value, Urgency::Now).map(Some)
     }
 
     /// Comes right before a message is given up because it is damaged. After a restart or a transfer, only the missing watermarks tell
     /// that from other removals.
     pub(crate) fn note_damage_removal(&mut self, now: &Clock, of: StreamId) {
-        self.streams.slot_mut(of).into_iter().for_each(|slot| slot.damage_removals += 1);
-        if self.commits.access() != Access::ReadWrite || self.encoded_watermarks(of).is_none() {
+        *self.0.streams.damage_removals.entry(of).or_default() += 1;
+        if self.0.commits.access() != Access::ReadWrite || self.encoded(of).is_none() {
             return;
         }
-        let outcome = match self.watermark_set().filter(|_| self.replica(of).is_none()) {
-            Some(set) => self.unset(now, set, &key_in_set(of), Urgency::Now),
-            None => self.unset(now, of, KEY, Urgency::Now),
+        let outcome = match self.shared_set().filter(|_| self.0.replica(of).is_none()) {
+            Some(set) => self.0.unset(now, set, &key_in_set(of), Urgency::Now),
+            None => self.0.unset(now, of, KEY, Urgency::Now),
         };
         outcome.expect("they were there a moment ago");
     }
 
-    pub(super) fn encoded_watermarks(&self, of: StreamId) -> Option<&[u8]> {
-        if self.replica(of).is_some() {
-            self.value(of, KEY)
+    pub(super) fn encoded(&self, of: StreamId) -> Option<&[u8]> {
+        if self.0.replica(of).is_some() {
+            self.0.value(of, KEY)
         } else {
-            self.value(self.watermark_set()?, &key_in_set(of))
+            self.0.value(self.shared_set()?, &key_in_set(of))
         }
     }
 
     /// Takes those of a stream out of the set. That needs no record, since opening does it again until there is a checkpoint.
-    pub(super) fn forget_watermarks(&mut self, of: StreamId) {
-        if let Some(set) = self.watermark_set() {
-            self.key_values.change_unrecorded(set, &key_in_set(of), None);
+    pub(super) fn forget(&mut self, of: StreamId) {
+        if let Some(set) = self.shared_set() {
+            self.0.key_values.change_unrecorded(set, &key_in_set(of), None);
         }
     }
 
     /// At opening: forgets those of streams that are gone, have become replicas, or may lack a record from before their watermark.
-    pub(super) fn review_watermarks(&mut self, damage: &Damage) {
-        let Some(set) = self.watermark_set() else { return };
+    pub(super) fn review(&mut self, damage: &Damage) {
+        let Some(set) = self.shared_set() else { return };
         // A value of another set may have been of any stream.
         let affects_all = damage.has_gap || damage.sets.iter().any(|damaged| *damaged != set);
-        let streams = self.values(set).filter_map(|(key, _)| StreamId::new(u64::from_be_bytes(key.try_into().ok()?)));
+        let streams = self.0.values(set).filter_map(|(key, _)| StreamId::new(u64::from_be_bytes(key.try_into().ok()?)));
         let is_void = |of: &StreamId| {
-            affects_all || damage.streams.contains(of) || self.stream(*of).is_none() || self.replica(*of).is_some()
+            affects_all || damage.streams.contains(of) || self.0.stream(*of).is_none() || self.0.replica(*of).is_some()
         };
-        Vec::from_iter(streams.filter(is_void)).into_iter().for_each(|of| self.forget_watermarks(of));
+        Vec::from_iter(streams.filter(is_void)).into_iter().for_each(|of| self.forget(of));
     }
 
-    fn watermark_set(&self) -> Option<StreamId> {
-        self.sets().find(|set| self.value(*set, KEY).is_some())
+    fn shared_set(&self) -> Option<StreamId> {
+        self.0.sets().find(|set| self.0.value(*set, KEY).is_some())
     }
 }
 

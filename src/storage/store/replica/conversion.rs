@@ -41,8 +41,8 @@ impl Store {
             return None;
         }
         let mut values = values.clone();
-        self.encoded_watermarks(of).into_iter().for_each(|all| values.insert(watermarks::KEY, all));
-        self.forget_watermarks(of);
+        self.watermarking().encoded(of).into_iter().for_each(|all| values.insert(watermarks::KEY, all));
+        self.watermarking().forget(of);
         let slot = self.streams.slot_mut(of).expect("it was there a moment ago");
         let mut replica = Replica::new(slot.stream.config(), &slot.meta, state);
         let committed = &mut replica.committed;

@@ -233,7 +233,7 @@ impl Store {
         }
         let removes = all_lack && slot.leader().is_some();
         if removes && slot.stream.live_in(first..=last) > 0 {
-            self.note_damage_removal(now, of);
+            self.watermarking().note_damage_removal(now, of);
         }
         let Some((stream, draft, mut recorder)) = self.writer().decide(now, of) else { return false };
         let before = draft.messages();
