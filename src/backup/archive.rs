@@ -288,15 +288,6 @@ impl Archive {
         })
     }
 
-    /// That of the points with this [root](Point::root) here. A copy of the archive has others, since it goes its own way.
-    pub(super) fn series(&self, root: Time) -> u64 {
-        let endpoint = match &self.location {
-            Location::Bucket(bucket) => bucket.endpoint.as_deref(),
-            Location::Directory(_) => None,
-        };
-        xxhash_rust::xxh3::xxh3_64(format!("{root} {} {}", endpoint.unwrap_or_default(), self.location).as_bytes())
-    }
-
     pub(super) async fn history(&self, folder: &Folder) -> Result<History> {
         let [objects, _] = self.list(&format!("{folder}/{POINTS}")).await?;
         let mut points = Vec::from_iter(objects.iter().filter_map(|name| PointName::parse(name)));

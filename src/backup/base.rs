@@ -89,15 +89,16 @@ impl Base {
     /// Whether it may have changes that the stream lacks, given [`Base::leads_to`]. What a stream without the watermark lacks may have
     /// been removed since, or lost: nothing tells which.
     pub(super) fn has_lost(&self, follows: &Result<bool>, capture: &Capture) -> bool {
+        let metadata = &capture.metadata;
         let has_all = || {
             *follows == Ok(true)
                 && capture.live.count(1..=self.live.last()) == self.live.messages()
-                && self.point.config == capture.description.config
-                && self.point.items_fingerprint == capture.items_fingerprint
+                && self.point.config == metadata.description.config
+                && self.point.items_fingerprint == metadata.items_fingerprint
         };
         let is_proven = match self.proof {
-            Proof::Watermark(own) => capture.watermarks.covers(own),
-            Proof::DamageRemovals(count) => capture.damage_removals == count,
+            Proof::Watermark(own) => metadata.watermarks.covers(own),
+            Proof::DamageRemovals(count) => metadata.damage_removals == count,
         };
         *follows == Ok(false) || !is_proven && !has_all()
     }

@@ -63,14 +63,7 @@ pub(crate) enum Task {
     /// Asked behind a capture, they cover all that has left the stream until then.
     Ties(Place, Answer<Vec<Tie>>),
     /// Answers once it is committed, or with `false` if the log is full or fails, which must not hold the backup up.
-    SetWatermark {
-        place: Place,
-        term: Option<u64>,
-        watermark: Watermark,
-        /// As captured. It fails after another one, which the watermark would hide.
-        damage_removals: u64,
-        answer: Answer<bool>,
-    },
+    SetWatermark(Place, WatermarkUpdate, Answer<bool>),
     /// Appends the next of the held messages with these numbers to those that are given.
     Read(Place, Hold, RangeInclusive<u64>, Messages, Answer<Slice>),
     Tier(TierTask),
@@ -92,6 +85,17 @@ pub(crate) struct AnchorQuery {
     pub(crate) upto: u64,
     /// Otherwise there is none if the last one is damaged, or tiering has moved it.
     pub(crate) is_required: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WatermarkUpdate {
+    /// As it was listed.
+    pub(crate) term: Option<u64>,
+    pub(crate) watermark: Watermark,
+    /// That of the last point in the archive.
+    pub(crate) base_series: Option<u64>,
+    /// As captured. The update fails after another one, which the watermark would hide.
+    pub(crate) damage_removals: u64,
 }
 
 /// Changes whenever a stream of a cluster comes or goes.
@@ -133,6 +137,8 @@ pub(crate) struct Listed {
     pub(crate) made_at: Time,
     /// Changes with the messages, the configuration, the consumers and the term. `None` unless the stream is served here.
     pub(crate) fingerprint: Option<u64>,
+    /// The part of it that stands for its consumers and sessions.
+    pub(crate) items_fingerprint: Option<u64>,
     /// No server is known to serve it, as during a start or an election. Not while it is restored.
     pub(crate) is_unserved: bool,
     /// That has lasted too long for an election.
@@ -147,24 +153,30 @@ pub(crate) struct Outline {
     pub(crate) watermarks: Watermarks,
 }
 
-/// A stream at one moment. All but its messages is from just before, so that no consumer is ahead of them, and no damage is overlooked.
+/// A stream at one moment.
 #[derive(Debug)]
 pub(crate) struct Capture {
-    pub(crate) description: Description,
-    pub(crate) fingerprint: u64,
-    /// The part of it that stands for its consumers and sessions.
-    pub(crate) items_fingerprint: u64,
-    /// Stands for the servers that vote in a stream of a cluster of JetStream. It is part of the fingerprint.
-    pub(crate) holder: Option<u64>,
+    pub(crate) metadata: Metadata,
     pub(crate) is_memory: bool,
     pub(crate) state: State,
     pub(crate) live: Live,
-    pub(crate) watermarks: Watermarks,
-    /// How often it has given up damaged messages since its store was opened.
-    pub(crate) damage_removals: u64,
     /// A message whose time shows whether its number was given again.
     pub(crate) anchor: Result<Option<Stamp>>,
     pub(crate) hold: Hold,
+}
+
+/// What a [`Capture`] takes just before the messages, so that no consumer is ahead of them, and no damage is overlooked.
+#[derive(Debug)]
+pub(crate) struct Metadata {
+    pub(crate) description: Description,
+    /// As in [`Listed`].
+    pub(crate) fingerprint: u64,
+    pub(crate) items_fingerprint: u64,
+    /// Stands for the servers that vote in a stream of a cluster of JetStream. It is part of the fingerprint.
+    pub(crate) holder: Option<u64>,
+    pub(crate) watermarks: Watermarks,
+    /// How often it has given up damaged messages since its store was opened.
+    pub(crate) damage_removals: u64,
 }
 
 /// Some messages.

@@ -63,7 +63,7 @@ pub(crate) struct Point {
     /// Of a partial point of a full backup: the chunks from this number on are still to be written again.
     #[prost(uint64, optional, tag = 16)]
     pub(super) rewrite_from: Option<u64>,
-    /// See [`Capture::holder`](super::export::Capture::holder).
+    /// See [`Metadata::holder`](super::export::Metadata::holder).
     #[prost(uint64, optional, tag = 17)]
     pub(super) holder: Option<u64>,
     /// See [`super::confirmation`].
@@ -75,10 +75,7 @@ pub(crate) struct Point {
     /// See [`Watermark::series`](crate::storage::store::Watermark::series).
     #[prost(fixed64, tag = 20)]
     pub(super) series: u64,
-    /// When the first of the points that have led to it was begun.
-    #[prost(sfixed64, tag = 21)]
-    pub(super) root: Time,
-    /// See [`Capture::items_fingerprint`](super::export::Capture::items_fingerprint).
+    /// See [`Listed::items_fingerprint`](super::export::Listed::items_fingerprint).
     #[prost(fixed64, tag = 22)]
     pub(super) items_fingerprint: u64,
 }

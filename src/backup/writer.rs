@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::archive::Archive;
 use super::base::{Base, Proof};
 use super::confirmation::{SKEW_NS, confirm};
-use super::export::{AnchorQuery, Capture, Place, Shards, Task, ask};
+use super::export::{AnchorQuery, Capture, Metadata, Place, Shards, Task, WatermarkUpdate, ask};
 use super::losses::Losses;
 use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
@@ -74,8 +74,8 @@ pub(super) struct Chain {
     base: Option<Base>,
     /// The time of the last point, if that cannot be read.
     unreadable_at: Option<Time>,
-    /// The [root](Point::root) if it finds none. Each failed attempt would otherwise displace a series of the stream.
-    new_root: Option<Time>,
+    /// The last one that it has asked the stream to record.
+    watermark: Option<Watermark>,
     /// Then the base only tells whether the stream has lost changes.
     has_former_key: bool,
     wants_full: bool,
@@ -249,16 +249,15 @@ impl Chain {
             self.load(context, stream).await?;
         }
         let begun = Instant::now();
-        let root = self.base.as_ref().map_or_else(|| *self.new_root.get_or_insert_with(now), |base| base.point.root);
+        let base_series = self.base.as_ref().map(|base| base.point.series);
         let Draft { capture, time, kept, has_lost } = self.draft(context, stream, may_merge).await?;
-        let Capture { description, fingerprint, state, live, hold, holder, is_memory, .. } = capture;
+        let Capture { metadata, state, live, hold, is_memory, .. } = capture;
+        let Metadata { description, fingerprint, items_fingerprint, holder, watermarks, damage_removals } = metadata;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
         let confirmed_at = confirm(context, stream, own.is_some()).await?;
         let rank = confirmed_at.map_or(0, |time| if self.has_taken_over { time } else { time + SKEW_NS });
-        let series = archive.series(root);
-        // A former leader may have got no further than its watermark, or still be uploading.
-        let time = capture.watermarks.time_in(series).map_or(time, |last| time.max(last + 1));
+        let Watermark { series, time } = watermarks.next(self.watermark, time);
         let mut name = PointName::after(self.newest, time, rank, PointKind::Partial);
         if let Some(parent) = own.filter(|_| confirmed_at.is_none()) {
             let is_unchanged = self.archived_fingerprint() == Some(fingerprint);
@@ -293,8 +292,7 @@ impl Chain {
             is_unconfirmed: confirmed_at.is_none(),
             is_memory,
             series,
-            root,
-            items_fingerprint: capture.items_fingerprint,
+            items_fingerprint,
         };
         // A partial point is replaced by its child.
         let mut partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);
@@ -307,9 +305,9 @@ impl Chain {
             archive.put(&folder.source, &folder.point(empty), point.encode_to_vec()).await?;
         }
         // Not before that, or an archive that takes nothing would get a series at each start.
-        let (watermark, damage_removals) = (Watermark { series, time }, capture.damage_removals);
-        let task = |answer| Task::SetWatermark { place, term, watermark, damage_removals, answer };
-        let is_recorded = ask(shards, shard, task).await?;
+        let watermark = *self.watermark.insert(Watermark { series, time });
+        let update = WatermarkUpdate { term, watermark, base_series, damage_removals };
+        let is_recorded = ask(shards, shard, |answer| Task::SetWatermark(place, update, answer)).await?;
         let proof = if is_recorded { Proof::Watermark(watermark) } else { Proof::DamageRemovals(damage_removals) };
 
         let mut uploads = Uploads::new(context, stream, time);
@@ -431,7 +429,7 @@ impl Chain {
         }
         (self.base, self.has_former_key) = (None, false);
         let (capture, time) = capture(0, AnchorQuery::default()).await?;
-        has_lost |= self.unreadable_at.take().is_some_and(|time| !capture.watermarks.covers_time(time));
+        has_lost |= self.unreadable_at.take().is_some_and(|time| !capture.metadata.watermarks.covers_time(time));
         Ok(Draft { capture, time, kept: Vec::new(), has_lost })
     }
 }

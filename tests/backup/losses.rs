@@ -58,6 +58,15 @@ fn with_loss() -> (Archive, Origin, Vec<Value>) {
     (archive, origin, whole)
 }
 
+/// A server that the permissions of its archive hold for.
+fn unprivileged() -> (Archive, Origin) {
+    let archive = Archive::directory();
+    let config = Config::new(&Origin::text(&archive, ""));
+    let server =
+        config.server().shards(2).monitor().within(Sandbox { is_unprivileged: true, ..Sandbox::default() }).start();
+    (archive, Origin { api: JsApi::new(server.requester()), server, config })
+}
+
 #[test]
 fn a_stream_that_a_new_disk_has_emptied_is_reported_by_each_leader_and_can_be_restored_after_the_retention() {
     let archive = Archive::directory();
@@ -188,11 +197,7 @@ fn a_point_with_lost_changes_keeps_its_objects_while_it_cannot_be_read_and_no_la
 
 #[test]
 fn a_loss_that_the_archive_refuses_at_first_is_not_hidden_by_new_messages_and_a_restart() {
-    let archive = Archive::directory();
-    let config = Config::new(&Origin::text(&archive, ""));
-    let server =
-        config.server().shards(2).monitor().within(Sandbox { is_unprivileged: true, ..Sandbox::default() }).start();
-    let mut origin = Origin { api: JsApi::new(server.requester()), server, config };
+    let (archive, mut origin) = unprivileged();
     origin.create("S", &json!({}));
     let snapshot = origin.snapshot();
     origin.fill("S", 2, 10);
@@ -235,6 +240,56 @@ fn a_loss_is_not_hidden_by_the_points_in_a_copy_of_the_archive_which_are_no_loss
     await_streams_with_losses(&origin.server, 1);
     let time = archive.times_before_losses("S").remove(0);
     assert_eq!(archive.restored(&format!("--stream S --at {time}")).contents("S"), whole);
+}
+
+#[test]
+fn a_loss_is_not_hidden_while_the_archive_has_gone_back_with_the_volume() {
+    for is_last_point_damaged in [false, true] {
+        let (archive, mut origin) = Origin::backed_up(1, 10);
+        let (volume, older) = (origin.snapshot(), Snapshot::of(archive.dir.path()));
+        origin.api.create_consumer("S", "c", &json!({}));
+        back_up(&origin.server);
+        if is_last_point_damaged {
+            origin.fill("S", 1, 10);
+            back_up(&origin.server);
+            fs::write(archive.objects("points").pop().unwrap(), "damage").unwrap();
+        }
+        origin.server.kill();
+        let newer = Snapshot::of(archive.dir.path());
+        older.restore(archive.dir.path());
+        origin.restore_volume(&volume);
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        origin.api.expect("STREAM.PURGE.S", &json!({}));
+        origin.server.kill();
+        newer.restore(archive.dir.path());
+        origin.restart();
+        back_up(&origin.server);
+        await_streams_with_losses(&origin.server, 1);
+        let time = archive.times_before_losses("S").pop().unwrap();
+        assert_eq!(archive.restored(&format!("--at {time}")).api.stream_state("S")["consumer_count"], 1);
+    }
+}
+
+#[test]
+fn many_starts_that_get_no_point_into_the_archive_are_no_loss() {
+    let (archive, mut origin) = unprivileged();
+    origin.create("S", &json!({}));
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    let points = archive.objects("points")[0].parent().unwrap().to_owned();
+    fs::set_permissions(&points, fs::Permissions::from_mode(0o500)).unwrap();
+    origin.api.expect("STREAM.PURGE.S", &json!({}));
+    for _ in 0..20 {
+        origin.restart();
+        wait_until("a point is refused", TIMEOUT, || {
+            Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "") > 0
+        });
+    }
+    fs::set_permissions(&points, fs::Permissions::from_mode(0o700)).unwrap();
+    origin.restart();
+    back_up(&origin.server);
+    await_streams_with_losses(&origin.server, 0);
 }
 
 #[test]

@@ -11,8 +11,8 @@ use xxhash_rust::xxh3::Xxh3;
 use super::tiers::Tiers;
 use crate::backup::Error;
 use crate::backup::export::{
-    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Outline, Place, Rest, SLICE_BYTES, Slice, SourceState,
-    Task, Version,
+    AnchorQuery, Answer, Capture, Existing, Listed, Messages, Metadata, Outline, Place, Rest, SLICE_BYTES, Slice,
+    SourceState, Task, Version, WatermarkUpdate,
 };
 use crate::backup::names::{Protocol, Source};
 use crate::base::clock::{Clock, Time};
@@ -20,7 +20,7 @@ use crate::jetstream::JetStream;
 use crate::shard::service::Due;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::shared::{AssignmentVerdict, Deletion, Description, Identity, SharedLog, Tie};
-use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store, Watermark, Watermarks};
+use crate::storage::store::{Got, Hold, ReadError, StateQuery, Store};
 use crate::storage::stream::{Lookup, Stamp};
 use crate::streaming::Streaming;
 
@@ -72,9 +72,7 @@ struct Confirming {
 
 #[derive(Debug)]
 struct Committing {
-    term: Option<u64>,
-    watermark: Watermark,
-    damage_removals: u64,
+    update: WatermarkUpdate,
     pending: Option<Pending>,
     answer: Answer<bool>,
 }
@@ -82,12 +80,7 @@ struct Committing {
 #[derive(Debug)]
 struct Capturing {
     term: Option<u64>,
-    description: Description,
-    fingerprint: u64,
-    items_fingerprint: u64,
-    watermarks: Watermarks,
-    damage_removals: u64,
-    holder: Option<u64>,
+    metadata: Metadata,
     after: u64,
     anchor: AnchorQuery,
     query: StateQuery,
@@ -131,27 +124,9 @@ impl Exports {
             }
             Task::Tier(task) => self.tiers.take(services, task),
             Task::Capture { place, term, after, anchor, answer } => {
-                let listed = (place.instance == self.instance).then(|| services.listed(place)).flatten();
-                let fingerprint = listed.filter(|it| it.term == term).and_then(|it| it.fingerprint);
-                let parts = fingerprint
-                    .and_then(|it| Some((it, services.items_fingerprint(place)?, services.describe(place)?)));
-                let Some((fingerprint, items_fingerprint, description)) = parts else {
-                    return drop(answer.send(Err(Error::Gone)));
-                };
-                let (holder, marking) = (services.holder(place), services.logs[place.log].store.watermarking());
-                let job = Capturing {
-                    term,
-                    description,
-                    fingerprint,
-                    items_fingerprint,
-                    watermarks: marking.get(place.of),
-                    damage_removals: marking.damage_removals(place.of),
-                    holder,
-                    after,
-                    anchor,
-                    query: StateQuery::default(),
-                    answer,
-                };
+                let metadata = (place.instance == self.instance).then(|| services.metadata(place, term)).flatten();
+                let Some(metadata) = metadata else { return drop(answer.send(Err(Error::Gone))) };
+                let job = Capturing { term, metadata, after, anchor, query: StateQuery::default(), answer };
                 self.jobs.push_back((place, Job::Capture(Box::new(job))));
             }
             Task::Outline(place, answer) => {
@@ -176,11 +151,11 @@ impl Exports {
                 let ties = (place.instance == self.instance).then(|| services.ties(place)).flatten();
                 let _ = answer.send(ties.ok_or(Error::Gone));
             }
-            Task::SetWatermark { place, answer, .. } if place.instance != self.instance => {
+            Task::SetWatermark(place, _, answer) if place.instance != self.instance => {
                 _ = answer.send(Err(Error::Gone))
             }
-            Task::SetWatermark { place, term, watermark, damage_removals, answer } => {
-                let job = Committing { term, watermark, damage_removals, pending: None, answer };
+            Task::SetWatermark(place, update, answer) => {
+                let job = Committing { update, pending: None, answer };
                 self.jobs.push_back((place, Job::SetWatermark(job)));
             }
             Task::Read(place, .., answer) if place.instance != self.instance => _ = answer.send(Err(Error::Gone)),
@@ -243,21 +218,8 @@ impl Capturing {
         };
         let is_memory = store.stream(of)?.config().is_memory();
         let (live, hold) = (store.stream(of)?.live(), store.reader().hold_after(of, self.after)?);
-        let Self { description, fingerprint, items_fingerprint, watermarks, damage_removals, holder, answer, .. } =
-            *self;
-        let _ = answer.send(Ok(Capture {
-            description,
-            fingerprint,
-            items_fingerprint,
-            holder,
-            is_memory,
-            state,
-            live,
-            watermarks,
-            damage_removals,
-            anchor,
-            hold,
-        }));
+        let Self { metadata, answer, .. } = *self;
+        let _ = answer.send(Ok(Capture { metadata, is_memory, state, live, anchor, hold }));
         None
     }
 
@@ -305,17 +267,18 @@ impl Committing {
     }
 
     fn poll(&mut self, now: &Clock, log: &mut SharedLog, of: StreamId) -> Poll<Result<bool, Error>> {
-        if !self.term.map_or(log.groups.term(of).is_none(), |term| leads(log, of, term)) {
+        let WatermarkUpdate { term, watermark, base_series, damage_removals } = self.update;
+        if !term.map_or(log.groups.term(of).is_none(), |term| leads(log, of, term)) {
             return Poll::Ready(Err(Error::Gone));
         }
-        if log.store.watermarking().damage_removals(of) > self.damage_removals {
+        if log.store.watermarking().damage_removals(of) > damage_removals {
             return Poll::Ready(Err(Error::Failed("damaged messages have left it meanwhile".to_owned())));
         }
         if log.is_stopped() {
             return Poll::Ready(Ok(false));
         }
         if self.pending.is_none() {
-            self.pending = log.store.watermarking().set(now, of, self.watermark).map_err(|_| Error::Gone)?;
+            self.pending = log.store.watermarking().set(now, of, watermark, base_series).map_err(|_| Error::Gone)?;
         }
         match self.pending {
             Some(pending) if !log.store.is_committed(of, pending) => Poll::Pending,
@@ -433,13 +396,23 @@ impl Services<'_> {
         let is_unserved = revision.is_none() && !follows && !is_restoring;
         // A new leader needs a point, to outrank what the former one may still be uploading.
         let occasions = |items| [self.holder(place), term].into_iter().flatten().fold(items, |all, one| all ^ one);
-        let items = revision.and_then(|revision| items_fingerprint(store, place.of, revision));
-        let fingerprint = items.and_then(|items| fingerprint(store, place.of, occasions(items)));
+        let items_fingerprint = revision.and_then(|revision| items_fingerprint(store, place.of, revision));
+        let fingerprint = items_fingerprint.and_then(|items| fingerprint(store, place.of, occasions(items)));
         let made_at = match protocol {
             Protocol::JetStream => self.jetstream()?.made_at(place.log, store, place.of)?,
             Protocol::Streaming => identity.id as Time,
         };
-        Some(Listed { place, term, protocol, identity, made_at, fingerprint, is_unserved, has_lost_quorum })
+        Some(Listed {
+            place,
+            term,
+            protocol,
+            identity,
+            made_at,
+            fingerprint,
+            items_fingerprint,
+            is_unserved,
+            has_lost_quorum,
+        })
     }
 
     fn holder(&self, Place { log, of, .. }: Place) -> Option<u64> {
@@ -453,8 +426,14 @@ impl Services<'_> {
         }
     }
 
-    fn items_fingerprint(&self, place: Place) -> Option<u64> {
-        items_fingerprint(&self.logs[place.log].store, place.of, self.identify(place)?.2?)
+    /// `None` unless it is served here in that term.
+    fn metadata(&mut self, place: Place, term: Option<u64>) -> Option<Metadata> {
+        let listed = self.listed(place).filter(|it| it.term == term)?;
+        let (fingerprint, items_fingerprint) = listed.fingerprint.zip(listed.items_fingerprint)?;
+        let (description, holder) = (self.describe(place)?, self.holder(place));
+        let marking = self.logs[place.log].store.watermarking();
+        let (watermarks, damage_removals) = (marking.get(place.of), marking.damage_removals(place.of));
+        Some(Metadata { description, fingerprint, items_fingerprint, holder, watermarks, damage_removals })
     }
 
     fn outline(&mut self, Place { log, of, .. }: Place) -> Option<Outline> {

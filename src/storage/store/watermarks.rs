@@ -13,24 +13,34 @@ use crate::storage::log::{Pending, SpaceClass, StreamId, Urgency};
 
 /// The key among the values of a replica, and the one by which the set is found. Its other keys are the numbers of streams.
 pub(super) const KEY: &[u8] = b"watermarks";
-/// A stream has a series in each archive that it has been written to.
-const SERIES_MAX: usize = 8;
+/// An archive that has missed more series of a stream than these can no longer be told from one with lost changes.
+const SERIES_MAX: usize = 16;
 
 /// Stands for a point.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Watermark {
-    /// The same for points that follow each other in one archive. Their times ascend, whatever the clocks say.
-    #[prost(fixed64, tag = 1)]
+    /// Random, and the same only as long as one writer has seen the stream keep each of them. So a stream that has gone back never gets a
+    /// later time in a series that it had before. Those times ascend, whatever the clocks say.
     pub(crate) series: u64,
-    #[prost(sfixed64, tag = 2)]
     pub(crate) time: Time,
 }
 
-/// The last one of each series of a stream, the latest series first.
+/// Those of a stream.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Watermarks {
+    /// The last one is the first to go.
     #[prost(message, repeated, tag = 1)]
-    all: Vec<Watermark>,
+    all: Vec<Series>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct Series {
+    #[prost(fixed64, tag = 1)]
+    id: u64,
+    #[prost(sfixed64, tag = 2)]
+    last: Time,
+    #[prost(sfixed64, tag = 3)]
+    first: Time,
 }
 
 /// The watermarks of a store's streams.
@@ -46,22 +56,28 @@ pub(super) struct Damage {
 }
 
 impl Watermarks {
-    pub(crate) fn time_in(&self, series: u64) -> Option<Time> {
-        self.all.iter().find(|it| it.series == series).map(|it| it.time)
-    }
-
     pub(crate) fn covers(&self, Watermark { series, time }: Watermark) -> bool {
-        self.time_in(series) >= Some(time)
+        self.all.iter().any(|it| it.id == series && it.last >= time)
     }
 
     /// The same for a point whose series is not known.
     pub(crate) fn covers_time(&self, time: Time) -> bool {
-        self.all.iter().any(|it| it.time >= time)
+        self.all.iter().any(|it| (it.first..=it.last).contains(&time))
     }
 
-    fn set(&mut self, watermark: Watermark) {
-        self.all.retain(|it| it.series != watermark.series);
-        self.all.insert(0, watermark);
+    /// The one that a writer sets next, at that time or later. `previous` is the last that it has asked for.
+    pub(crate) fn next(&self, previous: Option<Watermark>, time: Time) -> Watermark {
+        match previous.filter(|previous| self.covers(*previous)) {
+            Some(previous) => Watermark { time: time.max(previous.time + 1), ..previous },
+            None => Watermark { series: fastrand::u64(..), time },
+        }
+    }
+
+    fn set(&mut self, Watermark { series, time }: Watermark, base_series: Option<u64>) {
+        let first = self.all.iter().find(|it| it.id == series).map_or(time, |it| it.first);
+        self.all.retain(|it| it.id != series);
+        self.all.sort_by_key(|it| Some(it.id) != base_series);
+        self.all.insert(0, Series { id: series, first, last: time });
         self.all.truncate(SERIES_MAX);
     }
 }
@@ -83,11 +99,18 @@ impl Watermarking<'_> {
         self.0.streams.damage_removals.get(&of).copied().unwrap_or(0)
     }
 
-    /// Returns `None` if the disks have no room for it. It may take what an acknowledgement may.
+    /// Returns `None` if the disks have no room for it. It may take what an acknowledgement may. The series of the point that this one is
+    /// to follow stays, however many writers fail to write theirs.
     ///
     /// # Errors
     /// There is no such stream, or it follows.
-    pub(crate) fn set(&mut self, now: &Clock, of: StreamId, watermark: Watermark) -> Result<Option<Pending>, NotFound> {
+    pub(crate) fn set(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        watermark: Watermark,
+        base_series: Option<u64>,
+    ) -> Result<Option<Pending>, NotFound> {
         let slot = self.0.streams.slot(of).ok_or(NotFound)?;
         let (is_memory, is_replica) = (slot.stream.config().is_memory(), slot.replica.is_some());
         let is_exhausted = slot.leader().is_some_and(|leader| leader.has_exhausted_followers);
@@ -95,7 +118,7 @@ impl Watermarking<'_> {
             return Ok(None);
         }
         let mut all = self.get(of);
-        all.set(watermark);
+        all.set(watermark, base_series);
         let value = all.encode_to_vec();
         if is_replica {
             return self.0.put(now, of, KEY, &value, Urgency::Now).map(Some);
@@ -165,13 +188,35 @@ fn key_in_set(of: StreamId) -> [u8; 8] {
 mod tests {
     use super::*;
 
+    fn at(series: u64, time: Time) -> Watermark {
+        Watermark { series, time }
+    }
+
+    fn with(watermarks: impl IntoIterator<Item = Watermark>, base_series: Option<u64>) -> Watermarks {
+        let mut all = Watermarks::default();
+        watermarks.into_iter().for_each(|watermark| all.set(watermark, base_series));
+        all
+    }
+
     #[test]
     fn a_later_point_of_another_series_covers_nothing() {
-        let (at, mut all) = (|series, time| Watermark { series, time }, Watermarks::default());
-        [at(1, 10), at(1, 20), at(2, 40)].into_iter().for_each(|watermark| all.set(watermark));
+        let all = with([at(1, 10), at(1, 20), at(2, 40)], None);
         assert_eq!([at(1, 10), at(1, 20), at(1, 30), at(3, 1)].map(|it| all.covers(it)), [true, true, false, false]);
-        assert_eq!([40, 41].map(|time| all.covers_time(time)), [true, false]);
-        (3..=9).for_each(|series| all.set(at(series, 50)));
-        assert_eq!([at(1, 10), at(2, 40)].map(|it| all.covers(it)), [false, true]);
+        assert_eq!([10, 20, 30, 40, 41].map(|time| all.covers_time(time)), [true, true, false, true, false]);
+    }
+
+    #[test]
+    fn a_series_goes_on_only_while_the_stream_has_all_of_it() {
+        let all = with([at(1, 10), at(1, 20)], None);
+        assert_eq!([5, 30].map(|time| all.next(Some(at(1, 20)), time)), [at(1, 21), at(1, 30)]);
+        for previous in [None, Some(at(1, 25))] {
+            assert_ne!(all.next(previous, 30).series, 1);
+        }
+    }
+
+    #[test]
+    fn the_oldest_series_goes_unless_it_is_that_of_the_base() {
+        let all = with((1..=SERIES_MAX as u64 + 1).map(|series| at(series, 10)), Some(1));
+        assert_eq!([1, 2, 3].map(|series| all.covers(at(series, 10))), [true, false, true]);
     }
 }
