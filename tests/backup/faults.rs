@@ -207,6 +207,22 @@ fn the_retries_of_one_stream_give_the_others_no_points() {
 }
 
 #[test]
+fn a_stream_whose_write_the_disk_refuses_fails_at_once_and_the_others_get_their_points() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    origin.create("QUIET", &json!({}));
+    ["S", "QUIET"].into_iter().for_each(|subject| origin.fill(subject, 2, 10));
+    let whole = origin.contents("QUIET");
+    // The objects of the archive are smaller.
+    origin.server.limit_file_size(4096);
+    origin.api.0.publish("S", "unwritten");
+    wait_until("the disk fails", TIMEOUT, || origin.server.get("/healthz").status != 200);
+    let failed = try_back_up(&origin.server, &[]);
+    assert!(failed.stderr.contains("does not take its last changes"), "{}", failed.stderr);
+    wait_until("the other one is there", TIMEOUT, || archive.list().iter().any(|it| it["messages"] == 2));
+    assert_eq!(archive.restored("--stream QUIET").contents("QUIET"), whole);
+}
+
+#[test]
 fn numbers_that_a_restored_volume_gives_again_are_written_again() {
     let archive = Archive::directory();
     let mut origin = Origin::start(&archive, "");

@@ -210,6 +210,11 @@ impl Capturing {
         let store = &mut log.store;
         let state = match store.reported_state(now, of, false, &mut self.query) {
             Ok(Some(state)) => state,
+            // Its description may be ahead of what is committed, and a wait would hold up other streams.
+            Ok(None) if store.log().fault().is_some() && self.query.awaits_write(store, of) => {
+                let error = Error::Failed("the disk of the store does not take its last changes".to_owned());
+                return self.answer.send(Err(error)).ok().and(None);
+            }
             Ok(None) => return (!self.answer.is_closed()).then_some(self),
             Err(_) => return self.answer.send(Err(Error::Gone)).ok().and(None),
         };

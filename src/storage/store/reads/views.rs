@@ -56,6 +56,13 @@ pub(crate) struct StateQuery {
     deadline: Option<Tick>,
 }
 
+impl StateQuery {
+    /// Whether one that has got no state needs more than a read for it.
+    pub(crate) fn awaits_write(&self, store: &Store, of: StreamId) -> bool {
+        self.barrier.0.is_none_or(|pending| !store.is_committed(of, pending))
+    }
+}
+
 /// Messages as they were at one moment, read in order. While it exists, cleaning gives no segment away that may hold
 /// them, unless the disk is full.
 #[derive(Debug)]
