@@ -1,8 +1,8 @@
-//! Deletes the points of a stream that were replaced longer ago than the retention, and the objects that only they need. A point with
-//! a [`Loss`] stays until that has been forgotten for as long.
+//! Deletes the points of a stream that were replaced longer ago than the retention, and the objects that only they need. All up to a
+//! [`Loss`] stays until that has been forgotten for as long.
 //!
-//! Only the *roots* are read: the points that stay for a loss, and those that stay while their parents are too old. Any other has its
-//! objects from its parent, or has uploaded them itself, and then their names are younger than that.
+//! Only the *roots* are read: the points that stay while their parents are too old. Any other has its objects from its parent, or has
+//! uploaded them itself, and then their names are younger than that.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -15,11 +15,10 @@ use crate::base::clock::Time;
 const SLACK_PARTS: i64 = 8;
 
 /// The objects of some points.
-#[derive(Default)]
 struct Needed {
     names: HashSet<(Time, u64)>,
-    /// That of the last one that is damaged or has another key. It may need any object up to then.
-    unreadable_time: Time,
+    /// All up to then count too: for a loss, or for a point that is damaged or has another key.
+    all_until: Time,
 }
 
 /// When what was replaced at that time is deleted.
@@ -29,9 +28,12 @@ pub(super) fn due(replaced_at: Time, retention_ns: i64) -> Time {
 
 /// When the first of these losses and points is. All of the points prevail.
 pub(super) fn next(names: &[PointName], losses: &[Loss], retention_ns: i64) -> Option<Time> {
-    let mut successors = names.iter().skip_while(|name| name.has_loss(losses)).skip(1);
+    let held = names.iter().rposition(|name| name.has_loss(losses)).map_or(0, |last| last + 1);
+    let mut successors = names.iter().skip(held + 1);
     let replaced_at = successors.find(|name| name.kind == PointKind::Complete).map(|name| name.time);
-    losses.iter().filter_map(|loss| loss.forgotten_at).chain(replaced_at).min().map(|time| due(time, retention_ns))
+    let last_loss = losses.iter().max_by_key(|loss| (loss.point_time, loss.forgotten_at.unwrap_or(Time::MAX)));
+    let forgotten_at = last_loss.and_then(|loss| loss.forgotten_at);
+    forgotten_at.into_iter().chain(replaced_at).min().map(|time| due(time, retention_ns))
 }
 
 /// Returns when there is more to do.
@@ -40,14 +42,17 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
     let listed_before = archive.history(folder).await?.losses;
     let (History { points, losses }, cutoff) = (archive.history(folder).await?, now - retention_ns);
     let holds = |loss: &Loss| loss.forgotten_at.is_none_or(|time| time > cutoff) && loss.has_point(&points);
+    let losses = BTreeSet::from_iter([listed_before, losses].concat());
+    let held_until = losses.iter().rfind(|loss| holds(loss)).map_or(0, |loss| loss.point_time);
+    // An earlier loss stays with its point, to tell that the next ones have expired.
     let (losses, expired_losses): (Vec<_>, Vec<_>) =
-        BTreeSet::from_iter([listed_before, losses].concat()).into_iter().partition(holds);
+        losses.into_iter().partition(|loss| loss.point_time <= held_until && loss.has_point(&points));
     let is_old = |name: &PointName| name.kind == PointKind::Complete && name.time <= cutoff;
     let first_recent = prevailing(&points).into_iter().rfind(is_old);
     let (older, recent) = points.split_at(points.partition_point(|name| Some(*name) < first_recent));
-    let (with_loss, expired): (Vec<_>, Vec<_>) = older.iter().partition(|name| name.has_loss(&losses));
+    let expired = Vec::from_iter(older.iter().copied().filter(|name| name.time > held_until));
     if !expired.is_empty() {
-        let needed = Needed::by(archive, folder, roots(recent).chain(with_loss)).await?;
+        let needed = Needed::by(archive, folder, roots(recent), held_until).await?;
         let is_garbage = |name: &(Time, u64)| name.0 < recent[0].time && !needed.has(name);
         let garbage = archive.data_names(folder).await?.into_iter().filter(is_garbage);
         archive.delete(&Vec::from_iter(garbage.map(|name| folder.data(name)))).await?;
@@ -66,14 +71,17 @@ fn roots(names: &[PointName]) -> impl Iterator<Item = PointName> {
 }
 
 impl Needed {
-    async fn by(archive: &Archive, folder: &Folder, points: impl Iterator<Item = PointName>) -> Result<Self> {
-        let mut needed = Self::default();
+    async fn by(
+        archive: &Archive,
+        folder: &Folder,
+        points: impl Iterator<Item = PointName>,
+        all_until: Time,
+    ) -> Result<Self> {
+        let mut needed = Self { names: HashSet::new(), all_until };
         for name in points {
             match archive.point(folder, name).await {
                 Ok((point, _)) => needed.names.extend(point.objects().map(|object| object.name())),
-                Err(Error::Damaged(_) | Error::Locked(_)) => {
-                    needed.unreadable_time = needed.unreadable_time.max(name.time);
-                }
+                Err(Error::Damaged(_) | Error::Locked(_)) => needed.all_until = needed.all_until.max(name.time),
                 Err(error) => return Err(error),
             }
         }
@@ -81,7 +89,7 @@ impl Needed {
     }
 
     fn has(&self, name: &(Time, u64)) -> bool {
-        name.0 <= self.unreadable_time || self.names.contains(name)
+        name.0 <= self.all_until || self.names.contains(name)
     }
 }
 
@@ -90,13 +98,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_point_with_a_loss_is_due_only_when_that_is_forgotten() {
+    fn the_points_up_to_a_loss_are_due_only_when_that_is_forgotten() {
         let names = [10, 20, 30].map(|time| PointName { time, rank: time, parent: 0, kind: PointKind::Complete });
         let loss = |point_time, forgotten_at| Loss { point_time, forgotten_at };
         assert_eq!(next(&names, &[], 0), Some(20));
-        assert_eq!(next(&names, &[loss(20, None)], 0), Some(20));
+        assert_eq!(next(&names, &[loss(20, None)], 0), None);
         assert_eq!(next(&names, &[loss(10, None)], 0), Some(30));
-        assert_eq!(next(&names, &[loss(10, None), loss(20, None)], 0), None);
-        assert_eq!(next(&names, &[loss(10, Some(25)), loss(20, None)], 0), Some(25));
+        assert_eq!(next(&names, &[loss(20, None), loss(20, Some(25))], 0), None);
+        assert_eq!(next(&names, &[loss(10, Some(25)), loss(20, None)], 0), None);
+        assert_eq!(next(&names, &[loss(10, Some(25)), loss(20, Some(27))], 0), Some(27));
     }
 }

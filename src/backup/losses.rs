@@ -1,13 +1,14 @@
 //! Keeps the changes that a stream has lost, as by a new disk or a restored volume.
 //!
-//! The next points lack them too, and would let the last one that has them expire. So its leader records a [`Loss`] before it writes the
-//! first of those. That holds until the stream is deleted, or the operator has it [forgotten](super::forget_lost).
+//! The next points lack them too, and would let those that have them expire. So its leader records a [`Loss`] before it writes the first.
+//! That keeps all earlier points, since the last may turn out to be damaged, until the stream is deleted or the operator has the loss
+//! [forgotten](super::forget_lost).
 //!
 //! Such a stream lacks the [`Watermark`](crate::storage::store::Watermark) of its last point. It gets the next one only behind that record,
 //! so neither new messages nor a restart can hide the loss until then.
 
 use super::archive::{Archive, History};
-use super::names::{Folder, Loss, PointKind, prevailing};
+use super::names::{Folder, Loss};
 use super::writer::{Stream, describe};
 use super::{Error, Result, now};
 use crate::base::clock::Time;
@@ -48,37 +49,16 @@ impl Losses {
         time: Time,
         is_memory: bool,
     ) -> Result<()> {
-        let point_time = if is_memory {
-            time
-        } else {
-            self.keep(archive, &stream.folder, time).await.map_err(|error| {
+        let loss = Loss { point_time: time, forgotten_at: None };
+        if !is_memory && !self.recorded.contains(&loss) {
+            archive.put_sealed(&stream.folder.loss(loss), []).await.map_err(|error| {
                 let time = WireTime(Some(time)).text();
                 Error::Failed(format!("it has lost changes that --at {time} has, and that cannot be recorded: {error}"))
-            })?
-        };
-        self.log(stream, point_time, !is_memory);
+            })?;
+            self.recorded.push(loss);
+        }
+        self.log(stream, time, !is_memory);
         Ok(())
-    }
-
-    /// Keeps the point of that time, and if that is damaged the last one before that is not. Returns the time of the one to restore.
-    async fn keep(&mut self, archive: &Archive, folder: &Folder, time: Time) -> Result<Time> {
-        let mut sound_time = time;
-        let names = prevailing(&archive.history(folder).await?.points);
-        for name in names.into_iter().rev().filter(|name| name.kind == PointKind::Complete && name.time <= time) {
-            match archive.point(folder, name).await {
-                Err(error @ Error::Failed(_)) => return Err(error),
-                Err(Error::Damaged(_) | Error::Missing(_)) => continue,
-                _ => sound_time = name.time,
-            }
-            break;
-        }
-        for loss in [sound_time, time].map(|point_time| Loss { point_time, forgotten_at: None }) {
-            if !self.recorded.contains(&loss) {
-                archive.put_sealed(&folder.loss(loss), []).await?;
-                self.recorded.push(loss);
-            }
-        }
-        Ok(sound_time)
     }
 
     /// The operator forgets all at once, so the oldest tells of the others.

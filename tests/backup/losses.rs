@@ -1,4 +1,4 @@
-//! The last point before a stream has lost changes outlasts the retention.
+//! The points from before a stream has lost changes outlast the retention.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -20,6 +20,10 @@ const BRIEFLY: &str = "interval: 100ms, retention: 100ms";
 impl Archive {
     fn entry(&self, stream: &str) -> Value {
         self.list().into_iter().find(|it| it["stream"] == stream && it["deleted"] == false).unwrap_or_default()
+    }
+
+    fn count_points(&self, stream: &str) -> u64 {
+        self.entry(stream)["points"].as_u64().expect("a number")
     }
 
     /// The latest first.
@@ -111,11 +115,11 @@ fn each_loss_stays_until_it_is_forgotten_and_for_the_retention_after_that() {
     let snapshot = origin.snapshot();
     ["S", "OTHER"].into_iter().for_each(|subject| origin.fill(subject, 2, 10));
     back_up(&origin.server);
-    let second = origin.contents("S");
+    let (second, held) = (origin.contents("S"), archive.count_points("S"));
     origin.restore_volume(&snapshot);
     origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
     origin.fill("S", 4, 10);
-    archive.await_expiry("S", 5, 2);
+    archive.await_expiry("S", 5, held);
     origin.config.rewrite(&Origin::text(&archive, "interval: 100ms"));
     origin.restart();
     await_streams_with_losses(&origin.server, 2);
@@ -148,7 +152,7 @@ fn a_second_loss_of_one_point_is_not_forgotten_with_the_first() {
     let snapshot = origin.snapshot();
     origin.fill("S", 1, 10);
     back_up(&origin.server);
-    let earlier = archive.objects("points");
+    let (earlier, held) = (archive.objects("points"), archive.count_points("S"));
     origin.restore_volume(&snapshot);
     origin.server.kill();
     // As if the archive had taken no point since.
@@ -158,7 +162,7 @@ fn a_second_loss_of_one_point_is_not_forgotten_with_the_first() {
     origin.restore_volume(&snapshot);
     origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
     origin.fill("S", 2, 10);
-    archive.await_expiry("S", 3, 1);
+    archive.await_expiry("S", 3, held);
     await_streams_with_losses(&origin.server, 1);
 }
 
@@ -180,7 +184,7 @@ fn a_loss_whose_point_somebody_else_has_deleted_ends_with_a_forget_or_a_restart(
 #[test]
 fn a_point_with_lost_changes_keeps_its_objects_while_it_cannot_be_read_and_no_later_ones() {
     let (archive, mut origin, whole) = with_loss();
-    let point = point_with_loss(&archive);
+    let (point, held) = (point_with_loss(&archive), archive.count_points("S") - 1);
     let content = fs::read(&point).unwrap();
     fs::write(&point, "damage").unwrap();
     let earlier = archive.objects("data");
@@ -189,7 +193,7 @@ fn a_point_with_lost_changes_keeps_its_objects_while_it_cannot_be_read_and_no_la
     let later = archive.objects("data").into_iter().find(|it| !earlier.contains(it)).unwrap();
     origin.api.expect("STREAM.PURGE.S", &json!({}));
     origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
-    archive.await_expiry("S", 0, 1);
+    archive.await_expiry("S", 0, held);
     assert!(!later.exists());
     fs::write(&point, content).unwrap();
     assert_eq!(archive.restored(&format!("--at {}", archive.times_before_losses("S")[0])).contents("S"), whole);
@@ -249,6 +253,7 @@ fn a_loss_is_not_hidden_while_the_archive_has_gone_back_with_the_volume() {
         let (volume, older) = (origin.snapshot(), Snapshot::of(archive.dir.path()));
         origin.api.create_consumer("S", "c", &json!({}));
         back_up(&origin.server);
+        let time = archive.entry("S")["time"].take();
         if is_last_point_damaged {
             origin.fill("S", 1, 10);
             back_up(&origin.server);
@@ -266,8 +271,8 @@ fn a_loss_is_not_hidden_while_the_archive_has_gone_back_with_the_volume() {
         origin.restart();
         back_up(&origin.server);
         await_streams_with_losses(&origin.server, 1);
-        let time = archive.times_before_losses("S").pop().unwrap();
-        assert_eq!(archive.restored(&format!("--at {time}")).api.stream_state("S")["consumer_count"], 1);
+        let mut restored = archive.restored(&format!("--at {}", time.as_str().unwrap()));
+        assert_eq!(restored.api.stream_state("S")["consumer_count"], 1);
     }
 }
 
@@ -293,21 +298,24 @@ fn many_starts_that_get_no_point_into_the_archive_are_no_loss() {
 }
 
 #[test]
-fn a_damaged_last_point_hides_no_loss_and_the_one_before_stays_too() {
-    let (archive, mut origin) = Origin::backed_up(1, 10);
-    let snapshot = origin.snapshot();
-    origin.fill("S", 1, 10);
-    back_up(&origin.server);
-    let whole = origin.contents("S");
-    origin.fill("S", 1, 10);
-    back_up(&origin.server);
-    fs::write(archive.objects("points").pop().unwrap(), "damage").unwrap();
-    origin.restore_volume(&snapshot);
-    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
-    archive.await_expiry("S", 1, 2);
-    let time = archive.times_before_losses("S").remove(1);
-    origin.server.await_stderr(&format!("`leat restore --at {time}` has them until"));
-    assert_eq!(archive.restored(&format!("--at {time}")).contents("S"), whole);
+fn damage_to_the_last_point_or_its_object_hides_no_loss_and_the_point_before_stays_too() {
+    for folder in ["points", "data"] {
+        let (archive, mut origin) = Origin::backed_up(1, 10);
+        let snapshot = origin.snapshot();
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        let (whole, time) = (origin.contents("S"), archive.entry("S")["time"].take());
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        let held = archive.count_points("S");
+        fs::write(archive.objects(folder).pop().unwrap(), "damage").unwrap();
+        origin.restore_volume(&snapshot);
+        origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+        origin.fill("S", 3, 10);
+        archive.await_expiry("S", 4, held);
+        await_streams_with_losses(&origin.server, 1);
+        assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
+    }
 }
 
 #[test]
