@@ -5,11 +5,11 @@ use std::collections::HashSet;
 use super::export::{AnchorQuery, Capture, Outline, read_message};
 use super::names::{Folder, PointKind, PointName};
 use super::point::Point;
+use super::proof::Proof;
 use super::writer::Context;
 use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::Reader;
-use crate::storage::store::Watermark;
 use crate::storage::stream::{Live, Stamp};
 
 pub(super) struct Base {
@@ -17,7 +17,7 @@ pub(super) struct Base {
     pub(super) point: Point,
     pub(super) live: Live,
     kinship: Kinship,
-    proof: Proof,
+    proof: Option<Proof>,
     /// Otherwise `point` has only those of its objects that the archive still has.
     pub(super) is_whole: bool,
 }
@@ -35,29 +35,21 @@ enum Kinship {
     Doubtful,
 }
 
-/// What shows that a stream has lost nothing of a point.
-#[derive(Clone, Copy)]
-pub(super) enum Proof {
-    Watermark(Watermark),
-    /// The store has refused that. As long as the same leader serves the stream, only damage can take anything.
-    DamageRemovals(u64),
-}
-
 impl Base {
     pub(super) fn written(name: PointName, point: Point, live: Live, proof: Proof) -> Self {
-        Self { name, point, live, kinship: Kinship::Known, proof, is_whole: true }
+        Self { name, point, live, kinship: Kinship::Known, proof: Some(proof), is_whole: true }
     }
 
     pub(super) fn read(name: PointName, point: Point, live: Live, present: &Outline) -> Self {
-        let watermark = Watermark { series: point.series, time: name.time };
-        let kinship = if !present.live.may_follow(&live) || !present.watermarks.covers(watermark) {
+        let has_watermark = name.watermark.is_some_and(|it| present.watermarks.covers(it));
+        let kinship = if !present.live.may_follow(&live) || !has_watermark {
             Kinship::Doubtful
         } else if (present.live.last(), present.last_time) == (live.last(), point.last_time) {
             Kinship::Known
         } else {
             Kinship::Possible
         };
-        Self { name, point, live, kinship, proof: Proof::Watermark(watermark), is_whole: true }
+        Self { name, point, live, kinship, proof: name.watermark.map(Proof::Watermark), is_whole: true }
     }
 
     /// A stream that is listed with it needs no point.
@@ -96,11 +88,7 @@ impl Base {
                 && self.point.config == metadata.description.config
                 && self.point.items_fingerprint == metadata.items_fingerprint
         };
-        let is_proven = match self.proof {
-            Proof::Watermark(own) => metadata.watermarks.covers(own),
-            Proof::DamageRemovals(count) => metadata.damage_removals == count,
-        };
-        *follows == Ok(false) || !is_proven && !has_all()
+        *follows == Ok(false) || !self.proof.is_some_and(|proof| proof.holds(metadata)) && !has_all()
     }
 
     /// Whether the stream has come from here.

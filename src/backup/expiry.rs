@@ -99,7 +99,13 @@ mod tests {
 
     #[test]
     fn the_points_up_to_a_loss_are_due_only_when_that_is_forgotten() {
-        let names = [10, 20, 30].map(|time| PointName { time, rank: time, parent: 0, kind: PointKind::Complete });
+        let names = [10, 20, 30].map(|time| PointName {
+            time,
+            rank: time,
+            parent: 0,
+            kind: PointKind::Complete,
+            watermark: None,
+        });
         let loss = |point_time, forgotten_at| Loss { point_time, forgotten_at };
         assert_eq!(next(&names, &[], 0), Some(20));
         assert_eq!(next(&names, &[loss(20, None)], 0), None);

@@ -6,6 +6,7 @@ use data_encoding::HEXLOWER;
 
 use crate::base::clock::Time;
 use crate::storage::shared::{Deletion, label, name_hash};
+use crate::storage::store::Watermark;
 
 pub(super) const POINTS: &str = "points";
 pub(super) const DATA: &str = "data";
@@ -43,6 +44,8 @@ pub(super) struct PointName {
     /// Zero for none.
     pub(super) parent: Time,
     pub(super) kind: PointKind,
+    /// A mark has none. In the name, it is known of a damaged point too.
+    pub(super) watermark: Option<Watermark>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -140,7 +143,8 @@ impl Folder {
 
     pub(super) fn point(&self, name: PointName) -> String {
         let rank = if name.rank == name.time { String::new() } else { format!("-{}", name.rank) };
-        format!("{self}/{POINTS}/{:019}-{}{rank}{}", name.time, name.parent, name.kind.suffix())
+        let watermark = name.watermark.map(|it| format!("_{:x}-{}", it.series, it.number)).unwrap_or_default();
+        format!("{self}/{POINTS}/{:019}-{}{rank}{watermark}{}", name.time, name.parent, name.kind.suffix())
     }
 
     pub(super) fn loss(&self, Loss { point_time, forgotten_at }: Loss) -> String {
@@ -186,7 +190,7 @@ impl PointName {
     /// One without a parent that follows `last`, whatever the clock of its writer has said.
     pub(super) fn after(last: Option<Self>, time: Time, rank: Time, kind: PointKind) -> Self {
         let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + 1));
-        Self { time: time.max(time_min), rank: rank.max(rank_min), parent: 0, kind }
+        Self { time: time.max(time_min), rank: rank.max(rank_min), parent: 0, kind, watermark: None }
     }
 
     pub(super) fn has_loss(&self, losses: &[Loss]) -> bool {
@@ -197,9 +201,13 @@ impl PointName {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Back, PointKind::Complete];
         let (numbers, kind) = kinds.into_iter().find_map(|kind| Some((name.strip_suffix(kind.suffix())?, kind)))?;
-        match parse_times(numbers)?[..] {
-            [time, parent] => Some(Self { time, rank: time, parent, kind }),
-            [time, parent, rank] => Some(Self { time, rank, parent, kind }),
+        let (times, watermark) = match numbers.split_once('_') {
+            Some((times, text)) => (times, Some(parse_watermark(text)?)),
+            None => (numbers, None),
+        };
+        match parse_times(times)?[..] {
+            [time, parent] => Some(Self { time, rank: time, parent, kind, watermark }),
+            [time, parent, rank] => Some(Self { time, rank, parent, kind, watermark }),
             _ => None,
         }
     }
@@ -219,6 +227,11 @@ impl Loss {
             _ => None,
         }
     }
+}
+
+fn parse_watermark(text: &str) -> Option<Watermark> {
+    let (series, number) = text.split_once('-')?;
+    Some(Watermark { series: u64::from_str_radix(series, 16).ok()?, number: number.parse().ok()? })
 }
 
 fn parse_times(text: &str) -> Option<Vec<Time>> {
@@ -243,19 +256,20 @@ mod tests {
     #[test]
     fn the_names_of_points_are_fixed() {
         let folder = Folder::new(&Source::new(Protocol::JetStream, &[1; 8]), "A", "S", 1);
-        for (text, rank, kind) in [
-            ("0000000000000000020-10", 20, Complete),
-            ("0000000000000000020-10-15", 15, Complete),
-            ("0000000000000000020-10-25.partial", 25, Partial),
-            ("0000000000000000020-10.deleted", 20, Deleted),
-            ("0000000000000000020-10.lost", 20, Lost),
-            ("0000000000000000020-10.back", 20, Back),
+        let watermark = Some(Watermark { series: 255, number: 12 });
+        for (text, rank, kind, watermark) in [
+            ("0000000000000000020-10_ff-12", 20, Complete, watermark),
+            ("0000000000000000020-10-15", 15, Complete, None),
+            ("0000000000000000020-10-25_ff-12.partial", 25, Partial, watermark),
+            ("0000000000000000020-10.deleted", 20, Deleted, None),
+            ("0000000000000000020-10.lost", 20, Lost, None),
+            ("0000000000000000020-10.back", 20, Back, None),
         ] {
-            let name = PointName { time: 20, rank, parent: 10, kind };
+            let name = PointName { time: 20, rank, parent: 10, kind, watermark };
             assert_eq!(PointName::parse(text), Some(name));
             assert_eq!(folder.point(name), format!("{folder}/points/{text}"));
         }
-        assert_eq!(["20", "20-10-", "20-10-15-5", "20-10.other"].map(PointName::parse), [None; 4]);
+        assert_eq!(["20", "20-10-", "20-10-15-5", "20-10.other", "20-10_ff"].map(PointName::parse), [None; 5]);
     }
 
     #[test]
@@ -270,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_server_that_is_cut_off_counts_until_another_has_written() {
-        let name = |(time, rank, kind)| PointName { time, rank, parent: 0, kind };
+        let name = |(time, rank, kind)| PointName { time, rank, parent: 0, kind, watermark: None };
         for kind in [Complete, Partial, Deleted] {
             let all = [(10, 11, Complete), (20, 11, Complete), (25, 26, kind), (30, 11, Complete), (40, 26, Complete)];
             let times = prevailing(&all.map(name)).into_iter().map(|name| name.time);

@@ -72,9 +72,6 @@ pub(crate) struct Point {
     /// Without a cluster, such a stream ends with its server's process.
     #[prost(bool, tag = 19)]
     pub(super) is_memory: bool,
-    /// See [`Watermark::series`](crate::storage::store::Watermark::series).
-    #[prost(fixed64, tag = 20)]
-    pub(super) series: u64,
     /// See [`Listed::items_fingerprint`](super::export::Listed::items_fingerprint).
     #[prost(fixed64, tag = 22)]
     pub(super) items_fingerprint: u64,

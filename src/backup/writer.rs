@@ -16,17 +16,18 @@ use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
-use super::base::{Base, Proof};
+use super::base::Base;
 use super::confirmation::{SKEW_NS, confirm};
-use super::export::{AnchorQuery, Capture, Metadata, Place, Shards, Task, WatermarkUpdate, ask};
+use super::export::{AnchorQuery, Capture, Metadata, Place, Shards, Task, ask};
 use super::losses::Losses;
 use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
+use super::proof::{Proof, Watermarker};
 use super::uploads::{Added, CHUNK_BYTES, Uploads};
 use super::{Error, Result, expiry, now};
 use crate::base::clock::Time;
 use crate::storage::shared::{Identity, Item};
-use crate::storage::store::{Hold, Watermark};
+use crate::storage::store::Hold;
 use crate::storage::stream::Live;
 
 /// Objects of all streams that are being filled or uploaded, beside those that one slice of messages completes.
@@ -72,10 +73,9 @@ pub(super) struct Chain {
     /// It has written a confirmed point since the stream has come to be served here.
     has_taken_over: bool,
     base: Option<Base>,
-    /// The time of the last point, if that cannot be read.
-    unreadable_at: Option<Time>,
-    /// The last one that it has asked the stream to record.
-    watermark: Option<Watermark>,
+    /// The last point, if that cannot be read.
+    unreadable: Option<PointName>,
+    watermarker: Watermarker,
     /// Then the base only tells whether the stream has lost changes.
     has_former_key: bool,
     wants_full: bool,
@@ -147,7 +147,7 @@ impl Chain {
         self.base.take_if(|base| !base.is_whole);
         // A base that stays keeps what is known of it. Finding that out again may need the tier.
         if self.base.is_none() {
-            (self.has_former_key, self.before_loss, self.unreadable_at) = (false, None, None);
+            (self.has_former_key, self.before_loss, self.unreadable) = (false, None, None);
             if let Some(name) = last {
                 self.read_base(context, stream, name).await?;
             }
@@ -192,7 +192,7 @@ impl Chain {
             Err(error @ Error::Failed(_)) => return Err(error),
             Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(identity)),
         }
-        self.unreadable_at = self.base.is_none().then_some(name.time);
+        self.unreadable = self.base.is_none().then_some(name);
         if self.has_former_key {
             tracing::info!("Backup: {} is written anew, for another key", describe(identity));
         }
@@ -249,16 +249,17 @@ impl Chain {
             self.load(context, stream).await?;
         }
         let begun = Instant::now();
-        let base_series = self.base.as_ref().map(|base| base.point.series);
+        let last = self.base.as_ref().map(|base| base.name).or(self.unreadable);
         let Draft { capture, time, kept, has_lost } = self.draft(context, stream, may_merge).await?;
+        let proposal = self.watermarker.propose(&capture);
         let Capture { metadata, state, live, hold, is_memory, .. } = capture;
-        let Metadata { description, fingerprint, items_fingerprint, holder, watermarks, damage_removals } = metadata;
+        let Metadata { description, fingerprint, items_fingerprint, holder, .. } = metadata;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
         let confirmed_at = confirm(context, stream, own.is_some()).await?;
         let rank = confirmed_at.map_or(0, |time| if self.has_taken_over { time } else { time + SKEW_NS });
-        let Watermark { series, time } = watermarks.next(self.watermark, time);
         let mut name = PointName::after(self.newest, time, rank, PointKind::Partial);
+        name.watermark = Some(proposal.watermark);
         if let Some(parent) = own.filter(|_| confirmed_at.is_none()) {
             let is_unchanged = self.archived_fingerprint() == Some(fingerprint);
             (name.rank, self.is_loaded) = (parent.rank, false);
@@ -270,7 +271,7 @@ impl Chain {
             self.losses.record(archive, stream, lost_at, is_memory).await?;
             self.before_loss = Some(lost_at);
         }
-        let (time, shards, &Stream { shard, place, term, .. }) = (name.time, &*context.shards, stream);
+        let (time, shards, &Stream { shard, place, .. }) = (name.time, &*context.shards, stream);
         let ties = ask(shards, shard, |answer| Task::Ties(place, answer)).await?;
         let mut point = Point {
             account: stream.identity.account.clone(),
@@ -291,7 +292,6 @@ impl Chain {
             holder,
             is_unconfirmed: confirmed_at.is_none(),
             is_memory,
-            series,
             items_fingerprint,
         };
         // A partial point is replaced by its child.
@@ -305,10 +305,7 @@ impl Chain {
             archive.put(&folder.source, &folder.point(empty), point.encode_to_vec()).await?;
         }
         // Not before that, or an archive that takes nothing would get a series at each start.
-        let watermark = *self.watermark.insert(Watermark { series, time });
-        let update = WatermarkUpdate { term, watermark, base_series, damage_removals };
-        let is_recorded = ask(shards, shard, |answer| Task::SetWatermark(place, update, answer)).await?;
-        let proof = if is_recorded { Proof::Watermark(watermark) } else { Proof::DamageRemovals(damage_removals) };
+        let proof = self.watermarker.commit(context, stream, proposal, last.and_then(|it| it.watermark)).await?;
 
         let mut uploads = Uploads::new(context, stream, time);
         let (is_complete, failure) = match self.upload(&mut uploads, &mut point, &live, hold, kept, items).await {
@@ -407,7 +404,9 @@ impl Chain {
             let capture = ask(shards, shard, |answer| Task::Capture { place, term, after, anchor, answer }).await?;
             Ok((capture, now()))
         };
-        let mut has_lost = false;
+        let unreadable = self.unreadable.take();
+        let mut has_lost = unreadable.is_some_and(|name| name.watermark.is_none());
+        let mut proof = unreadable.and_then(|name| name.watermark).map(Proof::Watermark);
         if let Some(base) = &mut self.base {
             let Base { name, point, live, .. } = &*base;
             let kept = match rewrite_from {
@@ -419,6 +418,8 @@ impl Chain {
             let (capture, time) = capture(after, base.anchor_query()).await?;
             let follows = base.leads_to(context, &stream.folder, &capture).await;
             has_lost = base.has_lost(&follows, &capture);
+            // Damage may come before a second capture.
+            proof = Some(Proof::DamageRemovals(capture.metadata.damage_removals));
             match follows {
                 Ok(true) if !self.has_former_key => return Ok(Draft { capture, time, kept, has_lost }),
                 Ok(_) => {}
@@ -429,7 +430,7 @@ impl Chain {
         }
         (self.base, self.has_former_key) = (None, false);
         let (capture, time) = capture(0, AnchorQuery::default()).await?;
-        has_lost |= self.unreadable_at.take().is_some_and(|time| !capture.metadata.watermarks.covers_time(time));
+        has_lost |= proof.is_some_and(|proof| !proof.holds(&capture.metadata));
         Ok(Draft { capture, time, kept: Vec::new(), has_lost })
     }
 }

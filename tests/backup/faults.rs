@@ -190,7 +190,7 @@ fn a_stream_for_which_the_archive_has_no_room_leaves_that_to_the_others() {
 }
 
 #[test]
-fn the_retries_of_one_stream_give_the_others_no_points() {
+fn the_retries_of_one_stream_give_the_others_no_points_and_the_store_no_writes() {
     let (archive, mut origin) = Origin::backed_up(1, 10);
     let data = archive.objects("data")[0].parent().unwrap().to_owned();
     fs::remove_dir_all(&data).and_then(|()| fs::write(&data, "")).unwrap();
@@ -200,9 +200,14 @@ fn the_retries_of_one_stream_give_the_others_no_points() {
     wait_until("the other one is there", TIMEOUT, || archive.list().len() == 2);
     let points = archive.objects("points").len();
     origin.fill("OTHER", 1, 10);
-    let failures = || Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "");
-    let before = failures();
-    wait_until("it has failed twice more", 3 * TIMEOUT, || failures() >= before + 2);
+    let count = |name: &str| Metrics::of(&origin.server, "").sum(&format!("leat_{name}_total"), "");
+    let await_failure = || {
+        let before = count("backup_failures");
+        wait_until("it has failed again", 2 * TIMEOUT, || count("backup_failures") > before);
+        count("log_written_bytes")
+    };
+    await_failure();
+    assert_eq!(await_failure(), await_failure());
     assert_eq!(archive.objects("points").len(), points);
 }
 

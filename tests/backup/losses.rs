@@ -277,12 +277,14 @@ fn a_loss_is_not_hidden_while_the_archive_has_gone_back_with_the_volume() {
 }
 
 #[test]
-fn many_starts_that_get_no_point_into_the_archive_are_no_loss() {
+fn many_starts_that_get_no_point_into_the_archive_are_no_loss_even_behind_a_damaged_one() {
     let (archive, mut origin) = unprivileged();
     origin.create("S", &json!({}));
     origin.fill("S", 1, 10);
     back_up(&origin.server);
-    let points = archive.objects("points")[0].parent().unwrap().to_owned();
+    let last = archive.objects("points").pop().unwrap();
+    fs::write(&last, "damage").unwrap();
+    let points = last.parent().unwrap().to_owned();
     fs::set_permissions(&points, fs::Permissions::from_mode(0o500)).unwrap();
     origin.api.expect("STREAM.PURGE.S", &json!({}));
     for _ in 0..20 {

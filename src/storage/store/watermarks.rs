@@ -1,4 +1,4 @@
-//! A stream records the time of each point of its backup before that is written, behind all changes that the point has.
+//! A stream records a watermark before each point of its backup is written, behind all changes that the point has.
 //!
 //! A stream that has gone back, as with a restored volume, lacks that record whatever it has stored since. One from which damage takes an
 //! earlier record drops its watermarks. Those of a replica are one of its values, and those of the other streams share a set.
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 
 use super::{Access, NotFound, Store};
-use crate::base::clock::{Clock, Time};
+use crate::base::clock::Clock;
 use crate::storage::log::{Pending, SpaceClass, StreamId, Urgency};
 
 /// The key among the values of a replica, and the one by which the set is found. Its other keys are the numbers of streams.
@@ -16,31 +16,23 @@ pub(super) const KEY: &[u8] = b"watermarks";
 /// An archive that has missed more series of a stream than these can no longer be told from one with lost changes.
 const SERIES_MAX: usize = 16;
 
-/// Stands for a point.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Stands for all changes of a stream up to one moment.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub(crate) struct Watermark {
     /// Random, and the same only as long as one writer has seen the stream keep each of them. So a stream that has gone back never gets a
-    /// later time in a series that it had before. Those times ascend, whatever the clocks say.
+    /// higher number in a series that it had before.
+    #[prost(fixed64, tag = 1)]
     pub(crate) series: u64,
-    pub(crate) time: Time,
+    #[prost(uint64, tag = 2)]
+    pub(crate) number: u64,
 }
 
-/// Those of a stream.
+/// The latest one of each series of a stream.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Watermarks {
     /// The last one is the first to go.
     #[prost(message, repeated, tag = 1)]
-    all: Vec<Series>,
-}
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-struct Series {
-    #[prost(fixed64, tag = 1)]
-    id: u64,
-    #[prost(sfixed64, tag = 2)]
-    last: Time,
-    #[prost(sfixed64, tag = 3)]
-    first: Time,
+    all: Vec<Watermark>,
 }
 
 /// The watermarks of a store's streams.
@@ -56,28 +48,14 @@ pub(super) struct Damage {
 }
 
 impl Watermarks {
-    pub(crate) fn covers(&self, Watermark { series, time }: Watermark) -> bool {
-        self.all.iter().any(|it| it.id == series && it.last >= time)
+    pub(crate) fn covers(&self, Watermark { series, number }: Watermark) -> bool {
+        self.all.iter().any(|it| it.series == series && it.number >= number)
     }
 
-    /// The same for a point whose series is not known.
-    pub(crate) fn covers_time(&self, time: Time) -> bool {
-        self.all.iter().any(|it| (it.first..=it.last).contains(&time))
-    }
-
-    /// The one that a writer sets next, at that time or later. `previous` is the last that it has asked for.
-    pub(crate) fn next(&self, previous: Option<Watermark>, time: Time) -> Watermark {
-        match previous.filter(|previous| self.covers(*previous)) {
-            Some(previous) => Watermark { time: time.max(previous.time + 1), ..previous },
-            None => Watermark { series: fastrand::u64(..), time },
-        }
-    }
-
-    fn set(&mut self, Watermark { series, time }: Watermark, base_series: Option<u64>) {
-        let first = self.all.iter().find(|it| it.id == series).map_or(time, |it| it.first);
-        self.all.retain(|it| it.id != series);
-        self.all.sort_by_key(|it| Some(it.id) != base_series);
-        self.all.insert(0, Series { id: series, first, last: time });
+    fn set(&mut self, watermark: Watermark, base_series: Option<u64>) {
+        self.all.retain(|it| it.series != watermark.series);
+        self.all.sort_by_key(|it| Some(it.series) != base_series);
+        self.all.insert(0, watermark);
         self.all.truncate(SERIES_MAX);
     }
 }
@@ -188,8 +166,8 @@ fn key_in_set(of: StreamId) -> [u8; 8] {
 mod tests {
     use super::*;
 
-    fn at(series: u64, time: Time) -> Watermark {
-        Watermark { series, time }
+    fn at(series: u64, number: u64) -> Watermark {
+        Watermark { series, number }
     }
 
     fn with(watermarks: impl IntoIterator<Item = Watermark>, base_series: Option<u64>) -> Watermarks {
@@ -202,16 +180,6 @@ mod tests {
     fn a_later_point_of_another_series_covers_nothing() {
         let all = with([at(1, 10), at(1, 20), at(2, 40)], None);
         assert_eq!([at(1, 10), at(1, 20), at(1, 30), at(3, 1)].map(|it| all.covers(it)), [true, true, false, false]);
-        assert_eq!([10, 20, 30, 40, 41].map(|time| all.covers_time(time)), [true, true, false, true, false]);
-    }
-
-    #[test]
-    fn a_series_goes_on_only_while_the_stream_has_all_of_it() {
-        let all = with([at(1, 10), at(1, 20)], None);
-        assert_eq!([5, 30].map(|time| all.next(Some(at(1, 20)), time)), [at(1, 21), at(1, 30)]);
-        for previous in [None, Some(at(1, 25))] {
-            assert_ne!(all.next(previous, 30).series, 1);
-        }
     }
 
     #[test]
