@@ -23,6 +23,23 @@ pub(super) fn fetch(api: &mut JsApi, stream: &str, consumer: &str, acks: bool) -
 }
 
 #[test]
+fn a_consumer_that_has_its_former_counts_for_other_messages_after_a_reset_gets_a_point() {
+    let (archive, mut origin) = Origin::backed_up(3, 10);
+    origin.api.create_consumer("S", "c", &json!({"ack_wait": 3_600_000_000_000_u64}));
+    for acknowledged in [2, 3] {
+        origin.api.expect("CONSUMER.RESET.S.c", &json!({"seq": 1}));
+        (1..=3).for_each(|seq| assert_eq!(fetch(&mut origin.api, "S", "c", seq == acknowledged), seq));
+        back_up(&origin.server);
+    }
+    let mut restored = archive.restored("");
+    for seq in [1, 2] {
+        restored.api.0.send(format!("PUB $JS.ACK.S.c.1.{seq}.{seq}.0.0 _JS 0\r\n\r\n"));
+        restored.api.0.next_msg();
+    }
+    assert_eq!(restored.api.expect("CONSUMER.INFO.S.c", &Value::Null)["num_ack_pending"], 0);
+}
+
+#[test]
 fn streams_of_each_kind_come_back_as_they_were_at_each_point() {
     let archive = Archive::directory();
     let mut origin = Origin::start(&archive, "");

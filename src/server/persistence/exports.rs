@@ -478,9 +478,15 @@ fn fingerprint(store: &Store, of: StreamId, rest: u64) -> Option<u64> {
 /// `revision` stands for what only its protocol sees change.
 fn items_fingerprint(store: &Store, of: StreamId, revision: u64) -> Option<u64> {
     store.consumers(of).try_fold(revision, |before, key| {
-        let info = store.consumer(key)?.info();
-        let numbers =
-            [info.delivered.consumer_seq, info.delivered.stream_seq, info.ack_floor.stream_seq, info.num_ack_pending];
+        let consumer = store.consumer(key)?;
+        let (info, pending) = (consumer.info(), consumer.pending_checksum());
+        let numbers = [
+            info.delivered.consumer_seq,
+            info.delivered.stream_seq,
+            info.ack_floor.stream_seq,
+            info.num_ack_pending,
+            pending,
+        ];
         Some(hash(before, store.consumer_meta(key), &numbers))
     })
 }

@@ -87,6 +87,12 @@ impl PendingAck {
     }
 }
 
+/// Numbers that lie close together would cancel each other out in a checksum.
+fn scatter(seq: u64) -> u64 {
+    const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+    seq.wrapping_mul(ODD).rotate_left(32).wrapping_mul(ODD)
+}
+
 /// Index of an entry, good until the next removal.
 pub(super) type EntryIndex = usize;
 
@@ -102,12 +108,13 @@ pub(super) struct Ledger {
     live: usize,
     queued: usize,
     parked: usize,
+    checksum: u64,
 }
 
 impl Default for Ledger {
     fn default() -> Self {
         let (entries, minima) = (VecDeque::new(), VecDeque::new());
-        Self { entries, before: 0, minima, earliest: NEVER, live: 0, queued: 0, parked: 0 }
+        Self { entries, before: 0, minima, earliest: NEVER, live: 0, queued: 0, parked: 0, checksum: 0 }
     }
 }
 
@@ -132,6 +139,11 @@ impl Ledger {
     /// Those that count as unacknowledged.
     pub(super) fn unparked(&self) -> u64 {
         (self.live - self.parked) as u64
+    }
+
+    /// Stands for the set of the sequence numbers.
+    pub(super) fn checksum(&self) -> u64 {
+        self.checksum
     }
 
     /// No deadline is earlier than this.
@@ -162,6 +174,7 @@ impl Ledger {
         let deadline = entry.deadline;
         self.entries.push_back(entry);
         self.live += 1;
+        self.checksum ^= scatter(entry.seq);
         let chunk = self.chunk(self.entries.len() - 1);
         if chunk == self.minima.len() {
             self.minima.push_back(NEVER);
@@ -324,7 +337,7 @@ impl Ledger {
     pub(super) fn clear(&mut self) {
         self.entries.clear();
         self.minima.clear();
-        (self.before, self.earliest, self.live, self.queued, self.parked) = (0, NEVER, 0, 0, 0);
+        (self.before, self.earliest, self.live, self.queued, self.parked, self.checksum) = (0, NEVER, 0, 0, 0, 0);
     }
 
     /// Gives back memory that an idle consumer does not need.
@@ -361,7 +374,7 @@ impl Ledger {
     }
 
     fn hole(&mut self, place: EntryIndex) {
-        self.set_state(place, State::Hole);
+        self.checksum ^= scatter(self.set_state(place, State::Hole).seq);
         self.live -= 1;
     }
 

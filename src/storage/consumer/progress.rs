@@ -59,6 +59,11 @@ impl Consumer {
         }
     }
 
+    /// Stands for [`Progress::pending`] without a walk. After a reset, the same counts can be those of other messages.
+    pub(crate) fn pending_checksum(&self) -> u64 {
+        self.ledger.checksum()
+    }
+
     /// A consumer that goes on where another one was. Then the caller does as after [`Consumer::new`].
     ///
     /// # Errors
