@@ -112,14 +112,15 @@ impl Found {
         let (point, live) = read_point(archive, folder, name).await?;
         let seen_at = earlier.last().map_or(point.made_at(), |name| name.time);
         let first_time = names.iter().find(is_complete).unwrap_or(&name).time;
+        let lost_at = BTreeSet::from_iter(losses.iter().filter_map(|loss| loss.last_point(&names)));
         let before = earlier.iter().rev().filter(is_complete).filter(|it| it.time < name.time);
-        let before_losses = before.filter(|it| it.has_loss(&losses) || point.before_loss == Some(it.time));
+        let before_losses = before.filter(|it| lost_at.contains(&it.time) || point.before_loss == Some(it.time));
         let before_losses = before_losses.map(|it| it.time).collect();
         Ok((seen_at <= at).then(|| Self {
             folder: folder.clone(),
             time: name.time,
             before_losses,
-            precedes_loss: name.has_loss(&losses),
+            precedes_loss: lost_at.contains(&name.time),
             point,
             live,
             first_time,

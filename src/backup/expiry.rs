@@ -26,12 +26,11 @@ pub(super) fn due(replaced_at: Time, retention_ns: i64) -> Time {
     replaced_at.saturating_add(retention_ns).saturating_add(retention_ns / SLACK_PARTS)
 }
 
-/// When the first of these losses and points is. All of the points prevail.
+/// When the first of these losses and points is. All of the points prevail, and each loss has a point.
 pub(super) fn next(names: &[PointName], losses: &[Loss], retention_ns: i64) -> Option<Time> {
-    let held = names.iter().rposition(|name| name.has_loss(losses)).map_or(0, |last| last + 1);
-    let mut successors = names.iter().skip(held + 1);
-    let replaced_at = successors.find(|name| name.kind == PointKind::Complete).map(|name| name.time);
     let last_loss = losses.iter().max_by_key(|loss| (loss.point_time, loss.forgotten_at.unwrap_or(Time::MAX)));
+    let mut successors = names.iter().filter(|name| last_loss.is_none_or(|loss| loss.point_time < name.time)).skip(1);
+    let replaced_at = successors.find(|name| name.kind == PointKind::Complete).map(|name| name.time);
     let forgotten_at = last_loss.and_then(|loss| loss.forgotten_at);
     forgotten_at.into_iter().chain(replaced_at).min().map(|time| due(time, retention_ns))
 }

@@ -7,7 +7,7 @@
 //! Such a stream lacks the [`Watermark`](crate::storage::store::Watermark) of its last point. It gets the next one only behind that record,
 //! so neither new messages nor a restart can hide the loss until then.
 
-use super::archive::{Archive, History};
+use super::archive::Archive;
 use super::names::{Folder, Loss};
 use super::writer::{Stream, describe};
 use super::{Error, Result, now};
@@ -27,9 +27,8 @@ impl Losses {
         self.recorded.is_empty()
     }
 
-    /// Leaves out those whose points somebody else has deleted.
-    pub(super) fn take_listed(&mut self, stream: &Stream, History { points, losses }: &History) {
-        self.recorded = unforgotten(losses).filter(|loss| loss.has_point(points)).copied().collect();
+    pub(super) fn take_listed(&mut self, stream: &Stream, all: &[Loss]) {
+        self.recorded = unforgotten(all).copied().collect();
         if let Some(latest) = self.recorded.last() {
             self.log(stream, latest.point_time, true);
         }

@@ -193,10 +193,6 @@ impl PointName {
         Self { time: time.max(time_min), rank: rank.max(rank_min), parent: 0, kind, watermark: None }
     }
 
-    pub(super) fn has_loss(&self, losses: &[Loss]) -> bool {
-        self.kind == PointKind::Complete && losses.iter().any(|loss| loss.point_time == self.time)
-    }
-
     /// The reverse of [`Folder::point`], for the last part of a path.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Back, PointKind::Complete];
@@ -214,9 +210,14 @@ impl PointName {
 }
 
 impl Loss {
-    /// Somebody else may have deleted it.
+    /// The time of the last complete one from before it. Somebody else may have deleted its own, or all.
+    pub(super) fn last_point(&self, points: &[PointName]) -> Option<Time> {
+        let before = &points[..points.partition_point(|name| name.time <= self.point_time)];
+        before.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time)
+    }
+
     pub(super) fn has_point(&self, points: &[PointName]) -> bool {
-        points.iter().any(|name| name.has_loss(&[*self]))
+        self.last_point(points).is_some()
     }
 
     /// The reverse of [`Folder::loss`], for the last part of a path.

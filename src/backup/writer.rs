@@ -15,7 +15,7 @@ use std::time::Instant;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::archive::Archive;
+use super::archive::{Archive, History};
 use super::base::Base;
 use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Metadata, Place, Shards, Task, ask};
@@ -137,11 +137,12 @@ impl Context {
 impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
     pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
-        let history = context.archive.history(&stream.folder).await?;
-        let names = prevailing(&history.points);
+        let History { points, mut losses } = context.archive.history(&stream.folder).await?;
+        losses.retain(|loss| loss.has_point(&points));
+        let names = prevailing(&points);
         let last = names.iter().copied().rfind(|name| !name.kind.is_mark());
         if let Some(base) = self.base.take_if(|base| Some(base.name) != last) {
-            context.is_doubted.set(context.is_doubted.get() || !history.points.contains(&base.name));
+            context.is_doubted.set(context.is_doubted.get() || !points.contains(&base.name));
         }
         // Its missing objects may have been put back.
         self.base.take_if(|base| !base.is_whole);
@@ -163,8 +164,8 @@ impl Chain {
         }
         self.newest = names.last().copied();
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
-        (self.expires_at, self.is_loaded) = (expiry::next(&names, &history.losses, context.retention_ns), true);
-        self.losses.take_listed(stream, &history);
+        (self.expires_at, self.is_loaded) = (expiry::next(&names, &losses, context.retention_ns), true);
+        self.losses.take_listed(stream, &losses);
         self.before_loss = self.before_loss.max(self.losses.latest());
         Ok(())
     }

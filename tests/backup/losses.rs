@@ -167,18 +167,34 @@ fn a_second_loss_of_one_point_is_not_forgotten_with_the_first() {
 }
 
 #[test]
-fn a_loss_whose_point_somebody_else_has_deleted_ends_with_a_forget_or_a_restart() {
+fn a_loss_whose_points_somebody_else_has_deleted_ends_with_a_forget_or_a_restart() {
     let endings: [fn(&Archive, &mut Origin); 2] = [|archive, _| _ = archive.forget(), |_, origin| origin.restart()];
     for end in endings {
         let (archive, mut origin, _) = with_loss();
         await_streams_with_losses(&origin.server, 1);
-        fs::remove_file(point_with_loss(&archive)).unwrap();
+        let last = point_with_loss(&archive);
+        let is_held = |path: &PathBuf| *path <= last && path.extension().is_none();
+        archive.objects("points").into_iter().filter(is_held).for_each(|path| fs::remove_file(path).unwrap());
         end(&archive, &mut origin);
+        origin.fill("S", 1, 10);
         back_up(&origin.server);
         await_streams_with_losses(&origin.server, 0);
         origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
         wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
     }
+}
+
+#[test]
+fn the_earlier_points_stay_if_somebody_deletes_the_last_one_before_a_loss() {
+    let (archive, mut origin, _) = with_loss();
+    fs::remove_file(point_with_loss(&archive)).unwrap();
+    let held = archive.count_points("S") - 1;
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    origin.fill("S", 2, 10);
+    archive.await_expiry("S", 3, held);
+    await_streams_with_losses(&origin.server, 1);
+    let time = archive.times_before_losses("S").remove(0);
+    assert_eq!(archive.restored(&format!("--at {time}")).api.messages("S"), 1);
 }
 
 #[test]
