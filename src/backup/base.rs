@@ -55,7 +55,11 @@ impl Base {
     /// A stream that is listed with it needs no point.
     pub(super) fn fingerprint(&self) -> Option<u64> {
         let is_complete = self.name.kind == PointKind::Complete && self.is_whole;
-        (is_complete && self.kinship != Kinship::Doubtful).then_some(self.point.fingerprint)
+        (is_complete && !self.is_doubtful()).then_some(self.point.fingerprint)
+    }
+
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.kinship == Kinship::Doubtful
     }
 
     /// Forgets the objects with other names, so that the next point has their contents again. Returns how many those are.

@@ -112,7 +112,7 @@ impl Tracked {
     }
 
     fn has_work(&self, listed_at: Instant) -> bool {
-        let has_expired = self.chain.as_ref().and_then(|it| it.expires_at).is_some_and(|at| at <= now());
+        let has_expired = self.chain.as_ref().is_some_and(Chain::has_expired);
         self.is_behind(listed_at) || has_expired || self.reviews_losses || self.failure.is_some()
     }
 
@@ -441,9 +441,8 @@ async fn step(
             written.unwrap_or_else(|error| Written { covered: None, failure: Some(error) });
     }
     // Also after a failure, which may be for want of room.
-    let now = now();
-    if chain.expires_at.is_some_and(|at| at <= now) {
-        match expiry::run(&context.archive, &stream.folder, now, context.retention_ns).await {
+    if chain.has_expired() {
+        match expiry::run(&context.archive, &stream.folder, now(), context.retention_ns).await {
             Ok(next) => chain.expires_at = next,
             Err(error) => failure = failure.or(Some(error)),
         }

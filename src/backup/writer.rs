@@ -82,6 +82,8 @@ pub(super) struct Chain {
     /// See [`Point::before_loss`].
     before_loss: Option<Time>,
     pub(super) losses: Losses,
+    /// The stream may have lost changes, and the archive does not say so yet. No point must expire until then.
+    may_have_lost: bool,
     /// When one of its points expires.
     pub(super) expires_at: Option<Time>,
 }
@@ -194,6 +196,7 @@ impl Chain {
             Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(identity)),
         }
         self.unreadable = self.base.is_none().then_some(name);
+        self.may_have_lost = self.base.as_ref().is_none_or(Base::is_doubtful);
         if self.has_former_key {
             tracing::info!("Backup: {} is written anew, for another key", describe(identity));
         }
@@ -209,6 +212,10 @@ impl Chain {
     fn archived_fingerprint(&self) -> Option<u64> {
         let is_current = |base: &&Base| Some(base.name) == self.newest && !self.has_former_key && !self.wants_full;
         self.base.as_ref().filter(|base| self.is_loaded && is_current(base)).and_then(Base::fingerprint)
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        !self.may_have_lost && self.expires_at.is_some_and(|at| at <= now())
     }
 
     pub(super) fn base(&self) -> Option<&Base> {
@@ -252,6 +259,7 @@ impl Chain {
         let begun = Instant::now();
         let last = self.base.as_ref().map(|base| base.name).or(self.unreadable);
         let Draft { capture, time, kept, has_lost } = self.draft(context, stream, may_merge).await?;
+        self.may_have_lost = has_lost;
         let proposal = self.watermarker.propose(&capture);
         let Capture { metadata, state, live, hold, is_memory, .. } = capture;
         let Metadata { description, fingerprint, items_fingerprint, holder, .. } = metadata;
@@ -272,6 +280,7 @@ impl Chain {
             self.losses.record(archive, stream, lost_at, is_memory).await?;
             self.before_loss = Some(lost_at);
         }
+        self.may_have_lost = false;
         let (time, shards, &Stream { shard, place, .. }) = (name.time, &*context.shards, stream);
         let ties = ask(shards, shard, |answer| Task::Ties(place, answer)).await?;
         let mut point = Point {

@@ -238,6 +238,29 @@ fn a_loss_that_the_archive_refuses_at_first_is_not_hidden_by_new_messages_and_a_
 }
 
 #[test]
+fn no_point_expires_while_the_archive_refuses_to_record_a_loss() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    let snapshot = origin.snapshot();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    origin.server.kill();
+    snapshot.restore(&origin.server.dir().join("store"));
+    let (points, held) = (archive.objects("points"), archive.count_points("S"));
+    let last = points.last().unwrap();
+    let time = last.file_name().and_then(|name| name.to_str()?.split('-').next()).unwrap();
+    // No file can take the place of a folder.
+    let obstacle = last.with_file_name(format!("{time}.loss"));
+    fs::create_dir(&obstacle).unwrap();
+    origin.config.rewrite(&Origin::text(&archive, BRIEFLY));
+    origin.restart();
+    wait_until("it has failed often", TIMEOUT, || {
+        Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "") > 5
+    });
+    fs::remove_dir(obstacle).unwrap();
+    archive.await_expiry("S", 1, held);
+}
+
+#[test]
 fn a_loss_is_not_hidden_by_the_points_in_a_copy_of_the_archive_which_are_no_loss_themselves() {
     let ((archive, mut origin), other) = (Origin::backed_up(0, 0), Archive::directory());
     origin.create("OTHER", &json!({}));
