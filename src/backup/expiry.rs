@@ -47,7 +47,8 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
     let (losses, expired_losses): (Vec<_>, Vec<_>) =
         losses.into_iter().partition(|loss| loss.point_time <= held_until && loss.has_point(&points));
     let is_old = |name: &PointName| name.kind == PointKind::Complete && name.time <= cutoff;
-    let first_recent = prevailing(&points).into_iter().rfind(is_old);
+    let names = prevailing(&points);
+    let first_recent = last_undamaged(archive, folder, names.iter().copied().filter(is_old)).await?;
     let (older, recent) = points.split_at(points.partition_point(|name| Some(*name) < first_recent));
     let expired = Vec::from_iter(older.iter().copied().filter(|name| name.time > held_until));
     if !expired.is_empty() {
@@ -60,7 +61,23 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
         archive.delete(&Vec::from_iter(expired.into_iter().map(|name| folder.point(name)))).await?;
     }
     archive.delete(&Vec::from_iter(expired_losses.into_iter().map(|loss| folder.loss(loss)))).await?;
-    Ok(next(&prevailing(recent), &losses, retention_ns))
+    Ok(next(&names[names.iter().rposition(is_old).unwrap_or(0)..], &losses, retention_ns))
+}
+
+/// A damaged point replaces no other.
+async fn last_undamaged(
+    archive: &Archive,
+    folder: &Folder,
+    names: impl DoubleEndedIterator<Item = PointName>,
+) -> Result<Option<PointName>> {
+    for name in names.rev() {
+        match archive.point(folder, name).await {
+            Ok(_) | Err(Error::Locked(_)) => return Ok(Some(name)),
+            Err(Error::Damaged(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
 }
 
 fn roots(names: &[PointName]) -> impl Iterator<Item = PointName> {

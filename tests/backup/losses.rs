@@ -360,6 +360,23 @@ fn damage_to_the_last_point_or_its_object_hides_no_loss_and_the_point_before_sta
 }
 
 #[test]
+fn a_damaged_point_replaces_no_other_while_the_archive_takes_no_new_one() {
+    let (archive, mut origin) = Origin::backed_up(1, 100_000);
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    let (whole, time) = (origin.contents("S"), archive.entry("S")["time"].take());
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    fs::write(archive.objects("points").pop().unwrap(), "damage").unwrap();
+    // The first message cannot be written anew.
+    origin.server.limit_file_size(50_000);
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    let failures = || Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "");
+    wait_until("older ones have expired", TIMEOUT, || failures() > 5 && archive.objects("points").len() == 2);
+    assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
+}
+
+#[test]
 fn a_volume_from_before_the_last_point_that_has_all_of_it_has_lost_nothing() {
     let (archive, mut origin) = Origin::backed_up(1, 10);
     origin.fill("S", 1, 10);
