@@ -378,10 +378,16 @@ fn a_damaged_point_replaces_no_other_while_the_archive_takes_no_new_one() {
 
 #[test]
 fn a_volume_from_before_the_last_point_that_has_all_of_it_has_lost_nothing() {
-    let (archive, mut origin) = Origin::backed_up(1, 10);
-    origin.fill("S", 1, 10);
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({"max_msgs": 2}));
     origin.api.create_consumer("S", "c", &json!({}));
-    let snapshot = origin.snapshot();
+    origin.fill("S", 4, 10);
+    back_up(&origin.server);
+    origin.fill("S", 1, 10);
+    origin.server.signal(libc::SIGSTOP);
+    let snapshot = Snapshot::of(&origin.server.dir().join("store"));
+    origin.server.signal(libc::SIGCONT);
     back_up(&origin.server);
     origin.restore_volume(&snapshot);
     origin.api.expect("STREAM.PURGE.S", &json!({}));

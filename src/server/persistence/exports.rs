@@ -477,16 +477,13 @@ fn fingerprint(store: &Store, of: StreamId, rest: u64) -> Option<u64> {
 
 /// `revision` stands for what only its protocol sees change.
 fn items_fingerprint(store: &Store, of: StreamId, revision: u64) -> Option<u64> {
+    // A start moves consumers past the messages that are gone, which is no change.
+    let gone = store.stream(of)?.first_seq().saturating_sub(1);
     store.consumers(of).try_fold(revision, |before, key| {
         let consumer = store.consumer(key)?;
         let (info, pending) = (consumer.info(), consumer.pending_checksum());
-        let numbers = [
-            info.delivered.consumer_seq,
-            info.delivered.stream_seq,
-            info.ack_floor.stream_seq,
-            info.num_ack_pending,
-            pending,
-        ];
+        let [delivered, floor] = [info.delivered, info.ack_floor].map(|it| it.stream_seq.max(gone));
+        let numbers = [info.delivered.consumer_seq, delivered, floor, info.num_ack_pending, pending];
         Some(hash(before, store.consumer_meta(key), &numbers))
     })
 }
