@@ -72,8 +72,10 @@ async fn last_undamaged(
 ) -> Result<Option<PointName>> {
     for name in names.rev() {
         match archive.point(folder, name).await {
-            Ok(_) | Err(Error::Locked(_)) => return Ok(Some(name)),
-            Err(Error::Damaged(_)) => {}
+            Ok(_) => return Ok(Some(name)),
+            Err(error @ Error::Damaged(_)) => tracing::warn!("Backup: {error}; run `leat backup verify`"),
+            // It may be damaged too, and after a change of the key no earlier one can be read either.
+            Err(Error::Locked(_)) => break,
             Err(error) => return Err(error),
         }
     }

@@ -361,19 +361,25 @@ fn damage_to_the_last_point_or_its_object_hides_no_loss_and_the_point_before_sta
 
 #[test]
 fn a_damaged_point_replaces_no_other_while_the_archive_takes_no_new_one() {
-    let (archive, mut origin) = Origin::backed_up(1, 100_000);
-    origin.fill("S", 1, 10);
-    back_up(&origin.server);
-    let (whole, time) = (origin.contents("S"), archive.entry("S")["time"].take());
-    origin.fill("S", 1, 10);
-    back_up(&origin.server);
-    fs::write(archive.objects("points").pop().unwrap(), "damage").unwrap();
-    // The first message cannot be written anew.
-    origin.server.limit_file_size(50_000);
-    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
-    let failures = || Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "");
-    wait_until("older ones have expired", TIMEOUT, || failures() > 5 && archive.objects("points").len() == 2);
-    assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
+    // With damage to the id of its key it passes for one of another key.
+    for at in [0, 8] {
+        let (archive, mut origin) = Origin::backed_up(1, 100_000);
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        let (whole, time) = (origin.contents("S"), archive.entry("S")["time"].take());
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        let last = archive.objects("points").pop().unwrap();
+        let mut content = fs::read(&last).unwrap();
+        content[at] ^= 1;
+        fs::write(last, content).unwrap();
+        // The first message cannot be written anew.
+        origin.server.limit_file_size(50_000);
+        origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+        let failures = || Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "");
+        wait_until("expiry has run", TIMEOUT, || failures() > 5 && (at == 8 || archive.objects("points").len() == 2));
+        assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
+    }
 }
 
 #[test]
