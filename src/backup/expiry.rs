@@ -60,7 +60,8 @@ pub(super) async fn run(archive: &Archive, folder: &Folder, now: Time, retention
         // They go behind their objects: it is they that make the next leader finish this.
         archive.delete(&Vec::from_iter(expired.into_iter().map(|name| folder.point(name)))).await?;
     }
-    archive.delete(&Vec::from_iter(expired_losses.into_iter().map(|loss| folder.loss(loss)))).await?;
+    let is_over = |loss: &Loss| loss.last_point(&points).is_none_or(|time| time < recent[0].time);
+    archive.delete(&Vec::from_iter(expired_losses.into_iter().filter(is_over).map(|loss| folder.loss(loss)))).await?;
     Ok(next(&names[names.iter().rposition(is_old).unwrap_or(0)..], &losses, retention_ns))
 }
 
@@ -73,7 +74,7 @@ async fn last_undamaged(
     for name in names.rev() {
         match archive.point(folder, name).await {
             Ok(_) => return Ok(Some(name)),
-            Err(error @ Error::Damaged(_)) => tracing::warn!("Backup: {error}; run `leat backup verify`"),
+            Err(error @ Error::Damaged(_)) => tracing::warn!("Backup: {error}, so an earlier point stays"),
             // It may be damaged too, and after a change of the key no earlier one can be read either.
             Err(Error::Locked(_)) => break,
             Err(error) => return Err(error),
