@@ -1,12 +1,13 @@
 //! The envelope of every object that has a content.
 //!
 //! ```text
-//! "LEATBAK1"   8 bytes: which key, or zeros   without a key: the content as a block of S2, and the CRC-32 of all before
-//!                                             with one: a nonce of 12 bytes, and that block in AES-256-GCM
+//! without a key   "LEATBAK1"   8 zeros                                 the content as a block of S2   the CRC-32 of all before
+//! with one        "LEATBAK1"   4 bytes: which, and the CRC-32 of all   a nonce of 12 bytes            that block in AES-256-GCM
+//!                              the rest
 //! ```
 //!
 //! The key is made of the store's and the name of the source, by PBKDF2. The path of an object is authenticated with it, so none can
-//! stand in for another.
+//! stand in for another. The checksum of an encrypted object is for a reader without its key, which has to tell that from damage.
 
 use std::num::NonZeroU32;
 
@@ -26,7 +27,7 @@ const ROUNDS: NonZeroU32 = NonZeroU32::new(210_000).expect("not zero");
 
 /// That of one source, or of the tier of one stream.
 pub(super) struct Key {
-    id: [u8; 8],
+    id: [u8; 4],
     cipher: LessSafeKey,
 }
 
@@ -48,32 +49,42 @@ impl Key {
 pub(super) fn seal(path: &str, content: &[u8], key: Option<&Key>) -> Result<[Vec<u8>; 3]> {
     let mut block = s2::encode(content);
     let Some(key) = key else {
-        let (head, mut sum) = ([&MAGIC[..], &NO_KEY].concat(), crc32fast::Hasher::new());
-        [&head, &block].into_iter().for_each(|part| sum.update(part));
-        return Ok([head, block, sum.finalize().to_le_bytes().to_vec()]);
+        let sum = checksum(&[MAGIC, &NO_KEY, &block]);
+        return Ok([[&MAGIC[..], &NO_KEY].concat(), block, sum.to_vec()]);
     };
     let mut nonce = [0; NONCE_LEN];
     getrandom::fill(&mut nonce).map_err(|error| Error::Failed(format!("no randomness: {error}")))?;
     let tag = key.cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(path), &mut block);
-    Ok([[&MAGIC[..], &key.id, &nonce].concat(), block, tag.expect("no object has gigabytes").as_ref().to_vec()])
+    let tag = tag.expect("no object has gigabytes").as_ref().to_vec();
+    let sum = checksum(&[MAGIC, &key.id, &nonce, &block, &tag]);
+    Ok([[&MAGIC[..], &key.id, &sum, &nonce].concat(), block, tag])
+}
+
+fn checksum(parts: &[&[u8]]) -> [u8; 4] {
+    let mut sum = crc32fast::Hasher::new();
+    parts.iter().for_each(|part| sum.update(part));
+    sum.finalize().to_le_bytes()
 }
 
 /// Whether an object is sealed as [`seal`] would with this key.
 pub(super) fn has_key(object: &[u8], key: Option<&Key>) -> bool {
-    object.get(MAGIC.len()..).is_some_and(|rest| rest.starts_with(key.map_or(&NO_KEY, |key| &key.id)))
+    object.get(MAGIC.len()..).is_some_and(|rest| rest.starts_with(key.map_or(&NO_KEY[..], |key| &key.id)))
 }
 
-/// Decrypts `object` in place.
+/// Decrypts `object` in place. One that is [`Error::Locked`] is undamaged.
 pub(super) fn open(path: &str, object: &mut [u8], keys: &[Key]) -> Result<Vec<u8>> {
     let damaged = || Error::Damaged(path.to_owned());
-    let (id, rest) = object.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk).ok_or_else(damaged)?;
-    if *id == NO_KEY {
+    let (field, rest) = object.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk).ok_or_else(damaged)?;
+    if *field == NO_KEY {
         let (block, sum) = rest.split_last_chunk().ok_or_else(damaged)?;
-        let is_sound = crc32fast::hash(&object[..object.len() - sum.len()]) == u32::from_le_bytes(*sum);
+        let is_sound = checksum(&[MAGIC, field, block]) == *sum;
         return is_sound.then(|| s2::decode(block).ok()).flatten().ok_or_else(damaged);
     }
-    let key = keys.iter().find(|key| key.id == *id).ok_or_else(|| Error::Locked(path.to_owned()))?;
-    let (nonce, sealed) = object[MAGIC.len() + key.id.len()..].split_first_chunk_mut().ok_or_else(damaged)?;
+    let (id, sum) = field.split_at(field.len() / 2);
+    let Some(key) = keys.iter().find(|key| key.id == id) else {
+        return Err(if checksum(&[MAGIC, id, rest]) == sum { Error::Locked(path.to_owned()) } else { damaged() });
+    };
+    let (nonce, sealed) = object[MAGIC.len() + NO_KEY.len()..].split_first_chunk_mut().ok_or_else(damaged)?;
     let block = key.cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), sealed);
     block.ok().and_then(|block| s2::decode(block).ok()).ok_or_else(damaged)
 }
@@ -94,7 +105,10 @@ mod tests {
             for bit in 0..8 * object.len() {
                 let mut changed = object.clone();
                 changed[bit / 8] ^= 1 << (bit % 8);
-                assert!(open("a/b", &changed, &keys).is_err() && open("a/b", &object[..bit / 8], &keys).is_err());
+                let is_unread = key.is_some() && (12..16).contains(&(bit / 8));
+                assert_eq!(open("a/b", &changed, &keys).ok(), is_unread.then(|| b"the content".to_vec()));
+                assert!(open("a/b", &object[..bit / 8], &keys).is_err());
+                assert_eq!(open("a/b", &changed, &[]), Err(Error::Damaged("a/b".to_owned())));
             }
         }
         let object = seal("a/b", b"the content", keys.first()).unwrap().concat();
