@@ -18,7 +18,7 @@ pub(super) struct Base {
     pub(super) live: Live,
     kinship: Kinship,
     proof: Option<Proof>,
-    /// Otherwise `point` has only those of its objects that the archive still has.
+    /// Otherwise its own object is damaged, or `point` has only those of its objects that the archive still has.
     pub(super) is_whole: bool,
 }
 

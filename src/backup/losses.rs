@@ -27,6 +27,10 @@ impl Losses {
         self.recorded.is_empty()
     }
 
+    pub(super) fn recorded(&self) -> &[Loss] {
+        &self.recorded
+    }
+
     pub(super) fn take_listed(&mut self, stream: &Stream, all: &[Loss]) {
         self.recorded = unforgotten(all).copied().collect();
         if let Some(latest) = self.recorded.last() {

@@ -14,22 +14,22 @@
 //! # The archive
 //!
 //! ```text
-//! jetstream-ID/  streaming-ID/            a source: one cluster, or one store without a cluster. It writes and deletes only here
-//!   NAME-ID/                              one stream, by hashes of its name and of what tells it from others of that name
-//!     points/TIME-PARENT-RANK_WM          the stream at that time: see `point`. PARENT is the time of the point that it builds on
-//!     points/TIME-PARENT-RANK_WM.partial  the same while messages are still missing. The next point goes on from there
-//!     points/TIME-0-RANK.deleted          empty: the stream was gone at that time
-//!     points/TIME-0-RANK.lost             the same without a deletion: see `sweeper`
-//!     points/TIME-0-RANK.back             empty: a restored volume has brought it back
-//!     points/TIME.loss                    empty: the stream has lost changes that the point of that time has: see `losses`
-//!     points/TIME-FORGOTTEN.loss          takes its place when the operator gives them up
-//!     data/TIME-RANDOM                    messages, or consumers and sessions; uploaded for the point of that time
-//!   NAME-ID.gone                          empty: that folder may end with `.deleted` or `.lost`
+//! jetstream-ID/  streaming-ID/              a source: one cluster, or one store without a cluster. It writes and deletes only here
+//!   NAME-ID/                                one stream, by hashes of its name and of what tells it from others of that name
+//!     points/TIME-PARENT-RANK_MORE          the stream at that time: see `point`. PARENT is the time of the point that it builds on
+//!     points/TIME-PARENT-RANK_MORE.partial  the same while messages are still missing. The next point goes on from there
+//!     points/TIME-0-RANK.deleted            empty: the stream was gone at that time
+//!     points/TIME-0-RANK.lost               the same without a deletion: see `sweeper`
+//!     points/TIME-0-RANK.back               empty: a restored volume has brought it back
+//!     points/TIME.loss                      empty: the stream has lost changes that the point of that time has: see `losses`
+//!     points/TIME-FORGOTTEN.loss            takes its place when the operator gives them up
+//!     data/TIME-RANDOM                      messages, or consumers and sessions; uploaded for the point of that time
+//!   NAME-ID.gone                            empty: that folder may end with `.deleted` or `.lost`
 //! ```
 //!
 //! Objects never change, and a point is written after all that it names. No conditional write is needed: if two servers write to one
-//! folder, the ranks tell whose points count ([`confirmation`]). A name leaves out a rank that equals its time. WM is the series
-//! and the number of its watermark ([`proof`]). [`object`] has the envelope of all objects.
+//! folder, the ranks tell whose points count ([`confirmation`]). A name leaves out a rank that equals its time. MORE is what has to
+//! be known of a point that cannot be read, such as its watermark ([`names::PointName`]). [`object`] has the envelope of all objects.
 //!
 //! Segments are not copied, since they mix streams, differ between replicas, and are rewritten by cleaning.
 

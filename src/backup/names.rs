@@ -12,6 +12,7 @@ pub(super) const POINTS: &str = "points";
 pub(super) const DATA: &str = "data";
 pub(super) const FLAG: &str = ".gone";
 const LOSS: &str = ".loss";
+const OLDEST: &str = "_o";
 const TIERS: &str = "tiers-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,6 +47,8 @@ pub(super) struct PointName {
     pub(super) kind: PointKind,
     /// A mark has none. In the name, it is known of a damaged point too.
     pub(super) watermark: Option<Watermark>,
+    /// None of its objects is older. That much is known without its key too.
+    pub(super) oldest: Time,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,7 +147,9 @@ impl Folder {
     pub(super) fn point(&self, name: PointName) -> String {
         let rank = if name.rank == name.time { String::new() } else { format!("-{}", name.rank) };
         let watermark = name.watermark.map(|it| format!("_{:x}-{}", it.series, it.number)).unwrap_or_default();
-        format!("{self}/{POINTS}/{:019}-{}{rank}{watermark}{}", name.time, name.parent, name.kind.suffix())
+        let oldest = if name.oldest == 0 { String::new() } else { format!("{OLDEST}{}", name.oldest) };
+        let kind = name.kind.suffix();
+        format!("{self}/{POINTS}/{:019}-{}{rank}{watermark}{oldest}{kind}", name.time, name.parent)
     }
 
     pub(super) fn loss(&self, Loss { point_time, forgotten_at }: Loss) -> String {
@@ -187,25 +192,31 @@ impl PointKind {
 }
 
 impl PointName {
+    pub(super) fn new(time: Time, rank: Time, kind: PointKind) -> Self {
+        Self { time, rank, parent: 0, kind, watermark: None, oldest: 0 }
+    }
+
     /// One without a parent that follows `last`, whatever the clock of its writer has said.
     pub(super) fn after(last: Option<Self>, time: Time, rank: Time, kind: PointKind) -> Self {
         let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + 1));
-        Self { time: time.max(time_min), rank: rank.max(rank_min), parent: 0, kind, watermark: None }
+        Self::new(time.max(time_min), rank.max(rank_min), kind)
     }
 
     /// The reverse of [`Folder::point`], for the last part of a path.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Back, PointKind::Complete];
         let (numbers, kind) = kinds.into_iter().find_map(|kind| Some((name.strip_suffix(kind.suffix())?, kind)))?;
+        let (numbers, oldest) = numbers.split_once(OLDEST).unwrap_or((numbers, "0"));
         let (times, watermark) = match numbers.split_once('_') {
             Some((times, text)) => (times, Some(parse_watermark(text)?)),
             None => (numbers, None),
         };
-        match parse_times(times)?[..] {
-            [time, parent] => Some(Self { time, rank: time, parent, kind, watermark }),
-            [time, parent, rank] => Some(Self { time, rank, parent, kind, watermark }),
-            _ => None,
-        }
+        let (time, parent, rank) = match parse_times(times)?[..] {
+            [time, parent] => (time, parent, time),
+            [time, parent, rank] => (time, parent, rank),
+            _ => return None,
+        };
+        Some(Self { time, rank, parent, kind, watermark, oldest: oldest.parse().ok()? })
     }
 }
 
@@ -257,6 +268,10 @@ mod tests {
     #[test]
     fn the_names_of_points_are_fixed() {
         let folder = Folder::new(&Source::new(Protocol::JetStream, &[1; 8]), "A", "S", 1);
+        let check = |text: &str, name| {
+            assert_eq!(PointName::parse(text), Some(name));
+            assert_eq!(folder.point(name), format!("{folder}/points/{text}"));
+        };
         let watermark = Some(Watermark { series: 255, number: 12 });
         for (text, rank, kind, watermark) in [
             ("0000000000000000020-10_ff-12", 20, Complete, watermark),
@@ -266,10 +281,11 @@ mod tests {
             ("0000000000000000020-10.lost", 20, Lost, None),
             ("0000000000000000020-10.back", 20, Back, None),
         ] {
-            let name = PointName { time: 20, rank, parent: 10, kind, watermark };
-            assert_eq!(PointName::parse(text), Some(name));
-            assert_eq!(folder.point(name), format!("{folder}/points/{text}"));
+            let name = PointName { parent: 10, watermark, ..PointName::new(20, rank, kind) };
+            check(text, name);
         }
+        let name = PointName { watermark, oldest: 5, ..PointName::new(20, 20, Partial) };
+        check("0000000000000000020-0_ff-12_o5.partial", name);
         assert_eq!(["20", "20-10-", "20-10-15-5", "20-10.other", "20-10_ff"].map(PointName::parse), [None; 5]);
     }
 
@@ -285,7 +301,7 @@ mod tests {
 
     #[test]
     fn a_server_that_is_cut_off_counts_until_another_has_written() {
-        let name = |(time, rank, kind)| PointName { time, rank, parent: 0, kind, watermark: None };
+        let name = |(time, rank, kind)| PointName::new(time, rank, kind);
         for kind in [Complete, Partial, Deleted] {
             let all = [(10, 11, Complete), (20, 11, Complete), (25, 26, kind), (30, 11, Complete), (40, 26, Complete)];
             let times = prevailing(&all.map(name)).into_iter().map(|name| name.time);

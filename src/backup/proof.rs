@@ -8,7 +8,8 @@ use crate::storage::store::Watermark;
 #[derive(Clone, Copy)]
 pub(super) enum Proof {
     Watermark(Watermark),
-    /// Does without a record: as long as the same leader serves the stream, only damage can take anything.
+    /// Does without a record, if the disks have refused that or between two captures: as long as the same leader serves the stream, only
+    /// damage can take anything.
     DamageRemovals(u64),
 }
 

@@ -14,7 +14,7 @@ use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
 use super::unserved::Unserved;
 use super::writer::{Chain, Context, Stream, Written, describe};
-use super::{Error, Result, expiry, now};
+use super::{Error, Result, now};
 use crate::base::clock::Time;
 
 /// Streams that are written at once, as far as [`Context::upload_bytes`] allow.
@@ -428,7 +428,11 @@ async fn step(
     outcome: &mut Outcome,
 ) -> Result<()> {
     let chain = &mut outcome.chain;
-    if !chain.is_loaded || reviews_losses && chain.losses.is_any_forgotten(&context.archive, &stream.folder).await? {
+    chain.is_fresh = false;
+    if !chain.is_loaded
+        || chain.has_expired()
+        || reviews_losses && chain.losses.is_any_forgotten(&context.archive, &stream.folder).await?
+    {
         chain.load(context, stream).await?;
     }
     if is_full {
@@ -440,12 +444,9 @@ async fn step(
         Written { covered: outcome.covered, failure } =
             written.unwrap_or_else(|error| Written { covered: None, failure: Some(error) });
     }
-    // Also after a failure, which may be for want of room.
-    if chain.has_expired() {
-        match expiry::run(&context.archive, &stream.folder, now(), context.retention_ns).await {
-            Ok(next) => chain.expires_at = next,
-            Err(error) => failure = failure.or(Some(error)),
-        }
+    // Also after a failure, which may be for want of room. Only a listing rules out a loss that is not recorded.
+    if chain.is_fresh && chain.has_expired() {
+        failure = failure.or(chain.expire(context, stream).await.err());
     }
     failure.map_or(Ok(()), Err)
 }

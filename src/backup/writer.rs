@@ -8,6 +8,7 @@
 //! lost holds the backup up only if the archive lacks it.
 
 use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,7 +16,7 @@ use std::time::Instant;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::archive::{Archive, History};
+use super::archive::Archive;
 use super::base::Base;
 use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Metadata, Place, Shards, Task, ask};
@@ -66,6 +67,8 @@ pub(super) struct Stream {
 pub(super) struct Chain {
     /// Not after a failed write, which may have had its effect, nor behind an unconfirmed point, which may be overruled.
     pub(super) is_loaded: bool,
+    /// It has been loaded in this step, so it knows of all points.
+    pub(super) is_fresh: bool,
     /// The last name that prevails among its points.
     newest: Option<PointName>,
     /// The time of the last complete one.
@@ -85,7 +88,9 @@ pub(super) struct Chain {
     /// The stream may have lost changes, and the archive does not say so yet. No point must expire until then.
     may_have_lost: bool,
     /// When one of its points expires.
-    pub(super) expires_at: Option<Time>,
+    expires_at: Option<Time>,
+    /// The times of the points that the log has named since the last complete one. Each retry meets them again.
+    logged: HashSet<Time>,
 }
 
 /// What a step has come to that has written a point.
@@ -139,12 +144,13 @@ impl Context {
 impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
     pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
-        let History { points, mut losses } = context.archive.history(&stream.folder).await?;
-        losses.retain(|loss| loss.has_point(&points));
-        let names = prevailing(&points);
+        (self.is_loaded, self.is_fresh) = (false, false);
+        let mut history = context.archive.history(&stream.folder).await?;
+        history.losses.retain(|loss| loss.has_point(&history.points));
+        let names = prevailing(&history.points);
         let last = names.iter().copied().rfind(|name| !name.kind.is_mark());
         if let Some(base) = self.base.take_if(|base| Some(base.name) != last) {
-            context.is_doubted.set(context.is_doubted.get() || !points.contains(&base.name));
+            context.is_doubted.set(context.is_doubted.get() || !history.points.contains(&base.name));
         }
         // Its missing objects may have been put back.
         self.base.take_if(|base| !base.is_whole);
@@ -166,9 +172,10 @@ impl Chain {
         }
         self.newest = names.last().copied();
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
-        (self.expires_at, self.is_loaded) = (expiry::next(&names, &losses, context.retention_ns), true);
-        self.losses.take_listed(stream, &losses);
+        self.losses.take_listed(stream, &history.losses);
         self.before_loss = self.before_loss.max(self.losses.latest());
+        self.expires_at = expiry::next(&names, &history.losses, context.retention_ns);
+        (self.is_loaded, self.is_fresh) = (true, true);
         Ok(())
     }
 
@@ -193,14 +200,20 @@ impl Chain {
                 self.has_former_key = !has_present_key;
             }
             Err(error @ Error::Failed(_)) => return Err(error),
-            Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(identity)),
+            Err(error) => self.log_rewrite(stream, name, &error),
         }
         self.unreadable = self.base.is_none().then_some(name);
         self.may_have_lost = self.base.as_ref().is_none_or(Base::is_doubtful);
-        if self.has_former_key {
+        if self.has_former_key && self.logged.insert(name.time) {
             tracing::info!("Backup: {} is written anew, for another key", describe(identity));
         }
         Ok(())
+    }
+
+    fn log_rewrite(&mut self, stream: &Stream, last: PointName, cause: &Error) {
+        if self.logged.insert(last.time) {
+            tracing::warn!("Backup: {} is written anew: {cause}", describe(&stream.identity));
+        }
     }
 
     /// A stream that is listed with it needs no step.
@@ -216,6 +229,19 @@ impl Chain {
 
     pub(super) fn has_expired(&self) -> bool {
         !self.may_have_lost && self.expires_at.is_some_and(|at| at <= now())
+    }
+
+    /// Deletes what has expired. If the last point turns out to be damaged, the stream needs another.
+    pub(super) async fn expire(&mut self, context: &Context, Stream { folder, .. }: &Stream) -> Result<()> {
+        let outcome = expiry::run(&context.archive, folder, self.losses.recorded(), context.retention_ns).await?;
+        self.expires_at = outcome.next;
+        if let Some(base) = &mut self.base {
+            base.is_whole &= !outcome.damaged.contains(&base.name);
+        }
+        for name in outcome.damaged.into_iter().filter(|name| self.logged.insert(name.time)) {
+            tracing::warn!("Backup: {} is damaged, so an earlier point stays", folder.point(name));
+        }
+        Ok(())
     }
 
     pub(super) fn base(&self) -> Option<&Base> {
@@ -327,12 +353,14 @@ impl Chain {
         };
 
         name.parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
+        name.oldest = point.objects().map(|object| object.name().0).min().unwrap_or(time);
         name.kind = if is_complete { PointKind::Complete } else { PointKind::Partial };
         self.put_point(context, folder, name, &point).await?;
         if let Some(partial) = partial {
             // If it stays, it expires like any other.
             let _ = archive.delete(&[folder.point(partial)]).await;
         }
+        self.logged.retain(|_| !is_complete);
         if is_complete && self.newest.is_some() {
             self.expires_at = self.expires_at.into_iter().chain([expiry::due(time, context.retention_ns)]).min();
         }
@@ -418,7 +446,7 @@ impl Chain {
         let mut has_lost = unreadable.is_some_and(|name| name.watermark.is_none());
         let mut proof = unreadable.and_then(|name| name.watermark).map(Proof::Watermark);
         if let Some(base) = &mut self.base {
-            let Base { name, point, live, .. } = &*base;
+            let &mut Base { name, ref point, ref live, .. } = base;
             let kept = match rewrite_from {
                 Some(from) => point.chunks.iter().copied().filter(|chunk| chunk.last < from).collect(),
                 None if may_merge && name.kind == PointKind::Complete => chunks_to_keep(&point.chunks, live),
@@ -435,7 +463,7 @@ impl Chain {
                 Ok(_) => {}
                 Err(Error::Gone) => return Err(Error::Gone),
                 Err(error @ Error::Failed(_)) if !self.wants_full && !self.has_former_key => return Err(error),
-                Err(error) => tracing::warn!("Backup: {} is written anew: {error}", describe(&stream.identity)),
+                Err(error) => self.log_rewrite(stream, name, &error),
             }
         }
         (self.base, self.has_former_key) = (None, false);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::streams::fetch;
-use super::{Archive, DOOMED, Origin, SYSTEM, back_up, files_below, try_back_up};
+use super::{Archive, BRIEFLY, DOOMED, Origin, SYSTEM, back_up, files_below, try_back_up};
 use crate::operation::metrics::Metrics;
 use crate::support::cluster::{Cluster, ELECTION, Snapshot};
 use crate::support::config::Config;
@@ -15,13 +15,7 @@ use crate::support::js_api::JsApi;
 use crate::support::sandbox::Sandbox;
 use crate::support::{Server, TIMEOUT, wait_until};
 
-const BRIEFLY: &str = "interval: 100ms, retention: 100ms";
-
 impl Archive {
-    fn entry(&self, stream: &str) -> Value {
-        self.list().into_iter().find(|it| it["stream"] == stream && it["deleted"] == false).unwrap_or_default()
-    }
-
     fn count_points(&self, stream: &str) -> u64 {
         self.entry(stream)["points"].as_u64().expect("a number")
     }
@@ -167,6 +161,22 @@ fn a_second_loss_of_one_point_is_not_forgotten_with_the_first() {
 }
 
 #[test]
+fn a_forgotten_loss_is_named_for_as_long_as_its_point_stays() {
+    let (archive, mut origin, _) = with_loss();
+    let (point, time) = (point_with_loss(&archive), archive.times_before_losses("S").remove(0));
+    origin.fill("S", 1, 100_000);
+    back_up(&origin.server);
+    archive.forget();
+    let is_later = |path: &PathBuf| *path > point && path.extension().is_none();
+    archive.objects("points").into_iter().filter(is_later).for_each(|path| fs::write(path, "damage").unwrap());
+    origin.expire_without_new_points(&Origin::text(&archive, BRIEFLY));
+    wait_until("the earlier points have expired", TIMEOUT, || archive.objects("points")[0] == point);
+    origin.await_retry();
+    let listed = archive.run(&format!("backup list --at {time}"), 0);
+    assert!(listed.contains("it has lost changes after this point"), "{listed}");
+}
+
+#[test]
 fn a_loss_whose_points_somebody_else_has_deleted_ends_with_a_forget_or_a_restart() {
     let endings: [fn(&Archive, &mut Origin); 2] = [|archive, _| _ = archive.forget(), |_, origin| origin.restart()];
     for end in endings {
@@ -253,9 +263,7 @@ fn no_point_expires_while_the_archive_refuses_to_record_a_loss() {
     fs::create_dir(&obstacle).unwrap();
     origin.config.rewrite(&Origin::text(&archive, BRIEFLY));
     origin.restart();
-    wait_until("it has failed often", TIMEOUT, || {
-        Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "") > 5
-    });
+    (0..3).for_each(|_| origin.await_retry());
     fs::remove_dir(obstacle).unwrap();
     archive.await_expiry("S", 1, held);
 }
@@ -328,9 +336,7 @@ fn many_starts_that_get_no_point_into_the_archive_are_no_loss_even_behind_a_dama
     origin.api.expect("STREAM.PURGE.S", &json!({}));
     for _ in 0..20 {
         origin.restart();
-        wait_until("a point is refused", TIMEOUT, || {
-            Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "") > 0
-        });
+        wait_until("a point is refused", TIMEOUT, || origin.failures() > 0);
     }
     fs::set_permissions(&points, fs::Permissions::from_mode(0o700)).unwrap();
     origin.restart();
@@ -355,29 +361,6 @@ fn damage_to_the_last_point_or_its_object_hides_no_loss_and_the_point_before_sta
         origin.fill("S", 3, 10);
         archive.await_expiry("S", 4, held);
         await_streams_with_losses(&origin.server, 1);
-        assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
-    }
-}
-
-#[test]
-fn a_damaged_point_replaces_no_other_while_the_archive_takes_no_new_one() {
-    // With damage to the id of its key it passes for one of another key.
-    for at in [0, 8] {
-        let (archive, mut origin) = Origin::backed_up(1, 100_000);
-        origin.fill("S", 1, 10);
-        back_up(&origin.server);
-        let (whole, time) = (origin.contents("S"), archive.entry("S")["time"].take());
-        origin.fill("S", 1, 10);
-        back_up(&origin.server);
-        let last = archive.objects("points").pop().unwrap();
-        let mut content = fs::read(&last).unwrap();
-        content[at] ^= 1;
-        fs::write(last, content).unwrap();
-        // The first message cannot be written anew.
-        origin.server.limit_file_size(50_000);
-        origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
-        let failures = || Metrics::of(&origin.server, "").sum("leat_backup_failures_total", "");
-        wait_until("expiry has run", TIMEOUT, || failures() > 5 && (at == 8 || archive.objects("points").len() == 2));
         assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
     }
 }

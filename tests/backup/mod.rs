@@ -3,6 +3,7 @@
 mod bucket;
 mod channels;
 mod cluster;
+mod expiry;
 mod faults;
 mod losses;
 mod moves;
@@ -18,13 +19,16 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::operation::metrics::Metrics;
 use crate::support::cluster::{ELECTION, Snapshot};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Finished, Server, TIMEOUT, run, run_within, skip_on_peer};
+use crate::support::{Finished, Server, TIMEOUT, run, run_within, skip_on_peer, wait_until};
 
 /// Clients without credentials stay in the default account.
 pub(crate) const SYSTEM: &str = "accounts { SYS { users: [{user: SYS, password: x}] } }\nsystem_account: SYS\n";
+
+const BRIEFLY: &str = "interval: 100ms, retention: 100ms";
 
 /// The text of a message that [`damage`] spoils.
 pub(crate) const DOOMED: &str = "to be damaged";
@@ -85,6 +89,10 @@ impl Archive {
     fn list(&self) -> Vec<Value> {
         let listed = self.attempt("backup list --json", TIMEOUT).stdout;
         listed.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect()
+    }
+
+    fn entry(&self, stream: &str) -> Value {
+        self.list().into_iter().find(|it| it["stream"] == stream && it["deleted"] == false).unwrap_or_default()
     }
 
     /// For the source of the first stream.
@@ -160,6 +168,24 @@ impl Origin {
         snapshot.restore(&self.server.dir().join("store"));
         self.restart();
         (0..2).for_each(|_| back_up(&self.server));
+    }
+
+    /// Those of its backup since the start.
+    fn failures(&self) -> u64 {
+        Metrics::of(&self.server, "").sum("leat_backup_failures_total", "")
+    }
+
+    /// Until a step of its backup has begun from now on, and has failed.
+    #[track_caller]
+    fn await_retry(&self) {
+        let before = self.failures();
+        wait_until("it has failed again", TIMEOUT, || self.failures() >= before + 2);
+    }
+
+    /// Reloads that configuration, and keeps a stream with a message of 100,000 bytes from being written anew.
+    fn expire_without_new_points(&self, text: &str) {
+        self.server.limit_file_size(50_000);
+        self.config.reload(&self.server, text);
     }
 
     /// Its subjects are its name and all below that.

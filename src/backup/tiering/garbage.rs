@@ -62,8 +62,7 @@ pub(super) async fn collect(context: &Context, (shard, place): (usize, Place), o
     }
     if !content.is_empty() && is_own {
         let time = now();
-        let path =
-            vault.folder.point(PointName { time, rank: time, parent: 0, kind: PointKind::Complete, watermark: None });
+        let path = vault.folder.point(PointName::new(time, time, PointKind::Complete));
         archive.put_sealed(&path, object::seal(&path, &content, Some(&vault.key))?).await?;
     }
     archive.delete_unfinished(&vault.folder, ATTEMPT_TIMEOUT).await;
