@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use futures_util::{StreamExt as _, stream};
 
 use super::archive::{Archive, History};
-use super::names::{Folder, POINTS, PointKind, PointName, Protocol, Source, prevailing};
+use super::names::{Folder, POINTS, PointKind, PointName, Protocol, Source, bypassed, prevailing};
 use super::point::Point;
 use super::{Error, Result};
 use crate::base::clock::Time;
@@ -112,7 +112,8 @@ impl Found {
         let (point, live) = read_point(archive, folder, name).await?;
         let seen_at = earlier.last().map_or(point.made_at(), |name| name.time);
         let first_time = names.iter().find(is_complete).unwrap_or(&name).time;
-        let lost_at = BTreeSet::from_iter(losses.iter().filter_map(|loss| loss.last_point(&names)));
+        let lost_at =
+            BTreeSet::from_iter(losses.iter().filter_map(|loss| loss.last_point(&names)).chain(bypassed(&points)));
         let before = earlier.iter().rev().filter(is_complete).filter(|it| it.time < name.time);
         let before_losses = before.filter(|it| lost_at.contains(&it.time) || point.before_loss == Some(it.time));
         let before_losses = before_losses.map(|it| it.time).collect();

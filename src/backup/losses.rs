@@ -6,9 +6,14 @@
 //!
 //! Such a stream lacks the [`Watermark`](crate::storage::store::Watermark) of its last point. It gets the next one only behind that record,
 //! so neither new messages nor a restart can hide the loss until then.
+//!
+//! A machine that is restored with its memory knows nothing of its last point, and compares nothing with it. The next listing shows that
+//! it has [`bypassed`] that, and one comes before any point expires.
 
-use super::archive::Archive;
-use super::names::{Folder, Loss};
+use std::collections::HashSet;
+
+use super::archive::{Archive, History};
+use super::names::{Folder, Loss, bypassed};
 use super::writer::{Stream, describe};
 use super::{Error, Result, now};
 use crate::base::clock::Time;
@@ -61,6 +66,20 @@ impl Losses {
             self.recorded.push(loss);
         }
         self.log(stream, time, !is_memory);
+        Ok(())
+    }
+
+    pub(super) async fn record_bypassed(
+        &mut self,
+        archive: &Archive,
+        stream: &Stream,
+        History { points, losses }: &History,
+        is_memory: bool,
+    ) -> Result<()> {
+        let known = HashSet::<Time>::from_iter(losses.iter().filter_map(|loss| loss.last_point(points)));
+        for time in bypassed(points).into_iter().filter(|time| !known.contains(time)) {
+            self.record(archive, stream, time, is_memory).await?;
+        }
         Ok(())
     }
 

@@ -173,6 +173,8 @@ impl Chain {
         self.newest = names.last().copied();
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
         self.losses.take_listed(stream, &history.losses);
+        let is_memory = self.base.as_ref().is_some_and(|base| base.point.is_memory);
+        self.losses.record_bypassed(&context.archive, stream, &history, is_memory).await?;
         self.before_loss = self.before_loss.max(self.losses.latest());
         self.expires_at = expiry::next(&names, &history.losses, context.retention_ns);
         (self.is_loaded, self.is_fresh) = (true, true);
@@ -353,6 +355,7 @@ impl Chain {
         };
 
         name.parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
+        name.is_unchecked = !self.is_fresh && partial.is_none_or(|name| name.is_unchecked);
         name.oldest = point.objects().map(|object| object.name().0).min().unwrap_or(time);
         name.kind = if is_complete { PointKind::Complete } else { PointKind::Partial };
         self.put_point(context, folder, name, &point).await?;

@@ -177,6 +177,41 @@ fn a_forgotten_loss_is_named_for_as_long_as_its_point_stays() {
 }
 
 #[test]
+fn a_machine_that_is_restored_with_its_memory_keeps_the_points_that_it_knows_nothing_of() {
+    let archive = Archive::directory();
+    let mut origin = Origin::start(&archive, "interval: 100ms, retention: 1h");
+    origin.create("S", &json!({}));
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    // What the machine has done after its snapshot is done by a copy, while it stands still.
+    origin.server.signal(libc::SIGSTOP);
+    let mut later = Origin::start_with(&format!("jetstream {{ store_dir: store }}\n{SYSTEM}"));
+    later.config.rewrite(&Origin::text(&archive, ""));
+    later.restore_volume(&Snapshot::of(&origin.server.dir().join("store")));
+    later.fill("S", 2, 10);
+    back_up(&later.server);
+    let (whole, time, held) = (later.contents("S"), archive.entry("S")["time"].take(), archive.count_points("S"));
+    later.server.kill();
+    origin.server.signal(libc::SIGCONT);
+
+    // The first point of the copy outranks those of the next two seconds.
+    wait_until("a new point prevails", TIMEOUT, || {
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        archive.entry("S")["time"] != time
+    });
+    assert_eq!(archive.times_before_losses("S"), [time.as_str().unwrap()]);
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    await_streams_with_losses(&origin.server, 1);
+    archive.await_expiry("S", origin.api.messages("S"), held);
+    assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
+
+    archive.forget();
+    wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
+    await_streams_with_losses(&origin.server, 0);
+}
+
+#[test]
 fn a_loss_whose_points_somebody_else_has_deleted_ends_with_a_forget_or_a_restart() {
     let endings: [fn(&Archive, &mut Origin); 2] = [|archive, _| _ = archive.forget(), |_, origin| origin.restart()];
     for end in endings {
