@@ -73,12 +73,11 @@ impl Losses {
         &mut self,
         archive: &Archive,
         stream: &Stream,
-        History { points, losses }: &History,
+        history: &History,
         is_memory: bool,
     ) -> Result<()> {
-        let known = HashSet::<Time>::from_iter(losses.iter().filter_map(|loss| loss.last_point(points)));
-        for time in bypassed(points).into_iter().filter(|time| !known.contains(time)) {
-            self.record(archive, stream, time, is_memory).await?;
+        for loss in unrecorded(history) {
+            self.record(archive, stream, loss.point_time, is_memory).await?;
         }
         Ok(())
     }
@@ -106,13 +105,21 @@ impl Losses {
     }
 }
 
-/// Takes all that a folder has. Returns whether any was not forgotten yet.
-pub(super) async fn forget(archive: &Archive, folder: &Folder, all: &[Loss]) -> Result<bool> {
-    for &loss in unforgotten(all) {
+/// Returns whether any was not forgotten yet.
+pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History) -> Result<bool> {
+    let all = Vec::from_iter(unforgotten(&history.losses).copied().chain(unrecorded(history)));
+    for &loss in &all {
         archive.put_sealed(&folder.loss(Loss { forgotten_at: Some(now()), ..loss }), []).await?;
         archive.delete(&[folder.loss(loss)]).await?;
     }
-    Ok(unforgotten(all).next().is_some())
+    Ok(!all.is_empty())
+}
+
+/// Those that only the names of points show so far.
+fn unrecorded(History { points, losses }: &History) -> impl Iterator<Item = Loss> {
+    let known = HashSet::<Time>::from_iter(losses.iter().filter_map(|loss| loss.last_point(points)));
+    let times = bypassed(points).into_iter().filter(move |time| !known.contains(time));
+    times.map(|point_time| Loss { point_time, forgotten_at: None })
 }
 
 fn unforgotten(all: &[Loss]) -> impl Iterator<Item = &Loss> {

@@ -35,7 +35,7 @@ pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<Fo
             let mark = PointName { time: now().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
             archive.put_sealed(&folder.point(mark), []).await?;
         }
-        Ok((lost.is_some(), losses::forget(archive, &folder, &history.losses).await?))
+        Ok((lost.is_some(), losses::forget(archive, &folder, &history).await?))
     };
     let outcomes = stream::iter([of_backup.all, of_tiers.all].concat()).map(each).buffer_unordered(REQUESTS_MAX);
     let mut forgotten = Forgotten::default();

@@ -14,7 +14,7 @@ pub(super) const DATA: &str = "data";
 pub(super) const FLAG: &str = ".gone";
 const LOSS: &str = ".loss";
 const OLDEST: &str = "_o";
-const UNCHECKED: &str = "_u";
+const KNOWN_UNTIL: &str = "_k";
 const TIERS: &str = "tiers-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -51,8 +51,8 @@ pub(super) struct PointName {
     pub(super) watermark: Option<Watermark>,
     /// None of its objects is older. That much is known without its key too.
     pub(super) oldest: Time,
-    /// Its writer has taken the parent for the last point without listing the folder: see [`bypassed`].
-    pub(super) is_unchecked: bool,
+    /// Its writer expects no later points than that but its own: see [`bypassed`].
+    pub(super) known_until: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,8 +152,9 @@ impl Folder {
         let rank = if name.rank == name.time { String::new() } else { format!("-{}", name.rank) };
         let watermark = name.watermark.map(|it| format!("_{:x}-{}", it.series, it.number)).unwrap_or_default();
         let oldest = if name.oldest == 0 { String::new() } else { format!("{OLDEST}{}", name.oldest) };
-        let (unchecked, kind) = (if name.is_unchecked { UNCHECKED } else { "" }, name.kind.suffix());
-        format!("{self}/{POINTS}/{:019}-{}{rank}{watermark}{oldest}{unchecked}{kind}", name.time, name.parent)
+        let known_until = name.known_until.map(|time| format!("{KNOWN_UNTIL}{time}")).unwrap_or_default();
+        let kind = name.kind.suffix();
+        format!("{self}/{POINTS}/{:019}-{}{rank}{watermark}{oldest}{known_until}{kind}", name.time, name.parent)
     }
 
     pub(super) fn loss(&self, Loss { point_time, forgotten_at }: Loss) -> String {
@@ -197,7 +198,7 @@ impl PointKind {
 
 impl PointName {
     pub(super) fn new(time: Time, rank: Time, kind: PointKind) -> Self {
-        Self { time, rank, parent: 0, kind, watermark: None, oldest: 0, is_unchecked: false }
+        Self { time, rank, parent: 0, kind, watermark: None, oldest: 0, known_until: None }
     }
 
     /// One without a parent that follows `last`, whatever the clock of its writer has said.
@@ -210,8 +211,8 @@ impl PointName {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Back, PointKind::Complete];
         let (numbers, kind) = kinds.into_iter().find_map(|kind| Some((name.strip_suffix(kind.suffix())?, kind)))?;
-        let (numbers, is_unchecked) = numbers.strip_suffix(UNCHECKED).map_or((numbers, false), |rest| (rest, true));
-        let (numbers, oldest) = numbers.split_once(OLDEST).unwrap_or((numbers, "0"));
+        let (numbers, known_until) = split_time(numbers, KNOWN_UNTIL)?;
+        let (numbers, oldest) = split_time(numbers, OLDEST)?;
         let (times, watermark) = match numbers.split_once('_') {
             Some((times, text)) => (times, Some(parse_watermark(text)?)),
             None => (numbers, None),
@@ -221,7 +222,7 @@ impl PointName {
             [time, parent, rank] => (time, parent, rank),
             _ => return None,
         };
-        Some(Self { time, rank, parent, kind, watermark, oldest: oldest.parse().ok()?, is_unchecked })
+        Some(Self { time, rank, parent, kind, watermark, oldest: oldest.unwrap_or(0), known_until })
     }
 }
 
@@ -246,6 +247,11 @@ impl Loss {
     }
 }
 
+/// Takes a time off the end of a name, if that has the tag.
+fn split_time<'a>(name: &'a str, tag: &str) -> Option<(&'a str, Option<Time>)> {
+    name.split_once(tag).map_or(Some((name, None)), |(rest, time)| Some((rest, Some(time.parse().ok()?))))
+}
+
 fn parse_watermark(text: &str) -> Option<Watermark> {
     let (series, number) = text.split_once('-')?;
     Some(Watermark { series: u64::from_str_radix(series, 16).ok()?, number: number.parse().ok()? })
@@ -268,19 +274,20 @@ pub(super) fn prevailing(all: &[PointName]) -> Vec<PointName> {
 /// The times of the complete points that a stream has gone on without, among `all` names of its folder.
 ///
 /// A machine that is restored with its memory takes an old point for the last, and builds on that. Late uploads are passed over too, but
-/// the stream has their changes. They follow an election, a start or a failure, and then the next point is checked.
+/// the stream has their changes. They were begun before an election, a start or a failure, and so before the listing that follows those.
 pub(super) fn bypassed(all: &[PointName]) -> Vec<Time> {
     let (mut times, mut last_complete) = (Vec::new(), 0);
     let has_parent = |name: &PointName| all.binary_search_by_key(&name.parent, |it| it.time).is_ok();
     for name in prevailing(all) {
-        let bypasses = name.is_unchecked && name.parent != last_complete && has_parent(&name);
-        times.extend(Some(last_complete).filter(|time| bypasses && *time > 0));
+        let is_unknown = name.parent != last_complete && name.known_until.is_some_and(|time| time < last_complete);
+        times.extend((is_unknown && has_parent(&name)).then_some(last_complete));
         if name.kind == PointKind::Complete {
             last_complete = name.time;
         }
     }
     // If the clock has gone back too, the points of both histories alternate. The last one of each stands for the others.
-    let parents = HashSet::<Time>::from_iter(all.iter().map(|name| name.parent));
+    let parents =
+        HashSet::<Time>::from_iter(all.iter().filter(|name| name.kind == PointKind::Complete).map(|name| name.parent));
     times.retain(|time| !parents.contains(time));
     times
 }
@@ -311,7 +318,7 @@ mod tests {
         }
         let name = PointName { watermark, oldest: 5, ..PointName::new(20, 20, Partial) };
         check("0000000000000000020-0_ff-12_o5.partial", name);
-        check("0000000000000000020-0_ff-12_o5_u", PointName { kind: Complete, is_unchecked: true, ..name });
+        check("0000000000000000020-0_ff-12_o5_k15", PointName { kind: Complete, known_until: Some(15), ..name });
         assert_eq!(["20", "20-10-", "20-10-15-5", "20-10.other", "20-10_ff"].map(PointName::parse), [None; 5]);
     }
 
@@ -336,19 +343,19 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_point_of_a_history_that_an_unchecked_one_has_left_is_bypassed() {
-        let name = |&(time, parent, is_unchecked): &_| PointName {
+    fn the_last_point_of_a_history_that_a_writer_knows_nothing_of_is_bypassed() {
+        let name = |time, parent, known_until| PointName {
             parent,
-            is_unchecked,
+            known_until: Some(known_until),
             ..PointName::new(time, time, Complete)
         };
-        let among = |all: &[_]| bypassed(&Vec::from_iter(all.iter().map(name)));
-        assert_eq!(among(&[(10, 0, false), (20, 10, false), (30, 20, true), (40, 10, true), (50, 40, true)]), [30]);
-        assert_eq!(among(&[(10, 0, false), (20, 10, true), (25, 10, true), (30, 20, true), (35, 25, true)]), [30]);
-        assert!(among(&[(10, 0, false), (20, 10, true), (30, 10, false), (40, 30, true)]).is_empty());
-        assert!(among(&[(20, 10, true), (30, 10, true), (40, 0, true)]).is_empty());
-        let [first, left, overruled, last] =
-            [(10, 0, false), (20, 10, false), (30, 10, true), (40, 30, true)].each_ref().map(name);
-        assert_eq!(bypassed(&[first, PointName { rank: 35, ..left }, overruled, last]), [20]);
+        let (first, left) = (name(10, 0, 5), name(20, 10, 10));
+        let among = |later: &[_]| bypassed(&[&[first, left], later].concat());
+        assert_eq!(among(&[name(30, 20, 20), name(40, 10, 15), name(50, 40, 40)]), [30]);
+        assert_eq!(among(&[PointName { kind: Partial, ..name(30, 20, 20) }, name(40, 10, 10)]), [20]);
+        assert_eq!(among(&[name(25, 10, 10), name(30, 20, 20), name(35, 25, 25)]), [30]);
+        assert_eq!(bypassed(&[first, PointName { rank: 35, ..left }, name(30, 10, 10), name(40, 30, 10)]), [20]);
+        assert!(among(&[name(30, 10, 25), name(40, 30, 30)]).is_empty());
+        assert!(bypassed(&[left, name(30, 10, 10)]).is_empty());
     }
 }

@@ -428,11 +428,10 @@ async fn step(
     outcome: &mut Outcome,
 ) -> Result<()> {
     let chain = &mut outcome.chain;
-    chain.is_fresh = false;
-    if !chain.is_loaded
+    let must_list = !chain.is_loaded
         || chain.has_expired()
-        || reviews_losses && chain.losses.is_any_forgotten(&context.archive, &stream.folder).await?
-    {
+        || reviews_losses && chain.losses.is_any_forgotten(&context.archive, &stream.folder).await?;
+    if must_list {
         chain.load(context, stream).await?;
     }
     if is_full {
@@ -445,7 +444,7 @@ async fn step(
             written.unwrap_or_else(|error| Written { covered: None, failure: Some(error) });
     }
     // Also after a failure, which may be for want of room. Only a listing rules out a loss that is not recorded.
-    if chain.is_fresh && chain.has_expired() {
+    if must_list && chain.has_expired() {
         failure = failure.or(chain.expire(context, stream).await.err());
     }
     failure.map_or(Ok(()), Err)

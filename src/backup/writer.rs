@@ -21,6 +21,7 @@ use super::base::Base;
 use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Metadata, Place, Shards, Task, ask};
 use super::losses::Losses;
+use super::marks::last_name;
 use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
 use super::proof::{Proof, Watermarker};
@@ -67,12 +68,12 @@ pub(super) struct Stream {
 pub(super) struct Chain {
     /// Not after a failed write, which may have had its effect, nor behind an unconfirmed point, which may be overruled.
     pub(super) is_loaded: bool,
-    /// It has been loaded in this step, so it knows of all points.
-    pub(super) is_fresh: bool,
     /// The last name that prevails among its points.
     newest: Option<PointName>,
     /// The time of the last complete one.
     complete_at: Option<Time>,
+    /// The time of its last listing, with [`Chain::skew`] until a point of its own overrules late ones: see [`PointName::known_until`].
+    known_until: Time,
     /// It has written a confirmed point since the stream has come to be served here.
     has_taken_over: bool,
     base: Option<Base>,
@@ -144,7 +145,8 @@ impl Context {
 impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
     pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
-        (self.is_loaded, self.is_fresh) = (false, false);
+        self.is_loaded = false;
+        let listed_at = now();
         let mut history = context.archive.history(&stream.folder).await?;
         history.losses.retain(|loss| loss.has_point(&history.points));
         let names = prevailing(&history.points);
@@ -171,14 +173,19 @@ impl Chain {
             context.latest.replace_with(|latest| latest.take().max(Some((name.time, stream.folder.point(name)))));
         }
         self.newest = names.last().copied();
+        self.known_until = self.newest.map_or(0, |name| name.time + 1).max(listed_at) + self.skew();
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
         self.losses.take_listed(stream, &history.losses);
         let is_memory = self.base.as_ref().is_some_and(|base| base.point.is_memory);
         self.losses.record_bypassed(&context.archive, stream, &history, is_memory).await?;
         self.before_loss = self.before_loss.max(self.losses.latest());
-        self.expires_at = expiry::next(&names, &history.losses, context.retention_ns);
-        (self.is_loaded, self.is_fresh) = (true, true);
+        (self.expires_at, self.is_loaded) = (expiry::next(&names, &history.losses, context.retention_ns), true);
         Ok(())
+    }
+
+    /// How far the clock of the writer before may be ahead.
+    fn skew(&self) -> i64 {
+        if self.has_taken_over { 0 } else { SKEW_NS }
     }
 
     /// The other objects of the base stay. They may have messages that the store has lost.
@@ -294,7 +301,11 @@ impl Chain {
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
         let confirmed_at = confirm(context, stream, own.is_some()).await?;
-        let rank = confirmed_at.map_or(0, |time| if self.has_taken_over { time } else { time + SKEW_NS });
+        // If its machine has been restored with its memory since the capture, this rank would overrule the points that were lost.
+        if now() - time > SKEW_NS && last_name(archive, folder).await? != self.newest {
+            return Err(Error::Gone);
+        }
+        let rank = confirmed_at.map_or(0, |time| time + self.skew());
         let mut name = PointName::after(self.newest, time, rank, PointKind::Partial);
         name.watermark = Some(proposal.watermark);
         if let Some(parent) = own.filter(|_| confirmed_at.is_none()) {
@@ -355,7 +366,7 @@ impl Chain {
         };
 
         name.parent = self.base.as_ref().map_or(0, |base| partial.map_or(base.name.time, |name| name.parent));
-        name.is_unchecked = !self.is_fresh && partial.is_none_or(|name| name.is_unchecked);
+        name.known_until = Some(self.known_until);
         name.oldest = point.objects().map(|object| object.name().0).min().unwrap_or(time);
         name.kind = if is_complete { PointKind::Complete } else { PointKind::Partial };
         self.put_point(context, folder, name, &point).await?;
@@ -363,12 +374,14 @@ impl Chain {
             // If it stays, it expires like any other.
             let _ = archive.delete(&[folder.point(partial)]).await;
         }
-        self.logged.retain(|_| !is_complete);
         if is_complete && self.newest.is_some() {
             self.expires_at = self.expires_at.into_iter().chain([expiry::due(time, context.retention_ns)]).min();
         }
         self.has_taken_over |= confirmed_at.is_some();
-        self.complete_at = is_complete.then_some(time).or(self.complete_at);
+        if is_complete {
+            (self.complete_at, self.known_until) = (Some(time), self.known_until.min(time));
+            self.logged.clear();
+        }
         (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live, proof)), false);
         Ok(Written { covered: is_complete.then_some(begun), failure })
     }

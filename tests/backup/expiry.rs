@@ -11,10 +11,10 @@ use crate::support::{TIMEOUT, wait_until};
 
 /// The byte is one of those that name its key.
 fn damage_last_point(archive: &Archive) -> PathBuf {
-    let last = archive.objects("points").pop().unwrap();
-    let mut content = fs::read(&last).unwrap();
+    let last = archive.objects("points").pop().expect("a point");
+    let mut content = fs::read(&last).expect("its file");
     content[8] ^= 1;
-    fs::write(&last, content).unwrap();
+    fs::write(&last, content).expect("it can be written");
     last
 }
 

@@ -176,8 +176,8 @@ fn a_forgotten_loss_is_named_for_as_long_as_its_point_stays() {
     assert!(listed.contains("it has lost changes after this point"), "{listed}");
 }
 
-#[test]
-fn a_machine_that_is_restored_with_its_memory_keeps_the_points_that_it_knows_nothing_of() {
+/// `S` has lost two messages with a machine that was restored with its memory, and has gone on. Only the commands know that yet.
+fn with_bypassed_point() -> (Archive, Origin, Vec<Value>) {
     let archive = Archive::directory();
     let mut origin = Origin::start(&archive, "interval: 100ms, retention: 1h");
     origin.create("S", &json!({}));
@@ -190,25 +190,55 @@ fn a_machine_that_is_restored_with_its_memory_keeps_the_points_that_it_knows_not
     later.restore_volume(&Snapshot::of(&origin.server.dir().join("store")));
     later.fill("S", 2, 10);
     back_up(&later.server);
-    let (whole, time, held) = (later.contents("S"), archive.entry("S")["time"].take(), archive.count_points("S"));
+    let (whole, time) = (later.contents("S"), archive.entry("S")["time"].take());
     later.server.kill();
     origin.server.signal(libc::SIGCONT);
-
     // The first point of the copy outranks those of the next two seconds.
     wait_until("a new point prevails", TIMEOUT, || {
         origin.fill("S", 1, 10);
         back_up(&origin.server);
         archive.entry("S")["time"] != time
     });
-    assert_eq!(archive.times_before_losses("S"), [time.as_str().unwrap()]);
+    assert_eq!(archive.entry("S")["before_losses"], json!([time]));
+    (archive, origin, whole)
+}
+
+#[test]
+fn a_machine_that_is_restored_with_its_memory_keeps_the_points_that_it_knows_nothing_of() {
+    let (archive, mut origin, whole) = with_bypassed_point();
+    let time = archive.times_before_losses("S").remove(0);
+    let messages = origin.api.messages("S");
     origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
     await_streams_with_losses(&origin.server, 1);
-    archive.await_expiry("S", origin.api.messages("S"), held);
-    assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
+    let first_later = archive.objects("points").pop().unwrap();
+    origin.fill("S", 1, 10);
+    wait_until("later points expire", TIMEOUT, || !first_later.exists());
+    assert_eq!(archive.entry("S")["messages"], messages + 1);
+    assert_eq!(archive.restored(&format!("--at {time}")).contents("S"), whole);
+}
 
-    archive.forget();
+#[test]
+fn a_loss_can_be_forgotten_before_its_server_has_noticed_it() {
+    let (archive, origin, _) = with_bypassed_point();
+    assert!(archive.forget().contains("the lost changes of 1 stream"));
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
     wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
-    await_streams_with_losses(&origin.server, 0);
+    assert!(!origin.server.stderr().contains("has lost changes"));
+}
+
+#[test]
+fn an_upload_that_lands_after_the_next_start_is_no_loss() {
+    let (archive, mut origin) = Origin::backed_up(1, 10);
+    assert_eq!(try_back_up(&origin.server, &["--full"]).code, Some(0));
+    let (late, away) = (archive.objects("points").pop().unwrap(), archive.dir.path().join("away"));
+    origin.server.kill();
+    fs::rename(&late, &away).unwrap();
+    origin.restart();
+    back_up(&origin.server);
+    fs::rename(away, late).unwrap();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    assert!(archive.times_before_losses("S").is_empty());
 }
 
 #[test]
