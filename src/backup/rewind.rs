@@ -35,7 +35,8 @@ pub(crate) async fn rewind(
 ) -> Result<Option<Rewound>> {
     let mut names = prevailing(&archive.points(&found.folder).await?);
     // Before a loss, the same numbers stand for other messages.
-    let is_of_history = |time| found.point.before_loss.is_none_or(|lost| lost < time) && time < before;
+    let last_lost = found.point.before_loss.max(found.before_losses.first().copied());
+    let is_of_history = |time| last_lost < Some(time) && time < before;
     names.retain(|name| name.kind == PointKind::Complete && is_of_history(name.time));
     let read = async |name| read_point(archive, &found.folder, name).await.map(|(point, live)| (name, point, live));
     let mut earlier = pin!(stream::iter(names.into_iter().rev()).map(read).buffered(REQUESTS_MAX));
