@@ -51,7 +51,7 @@ pub(super) struct PointName {
     pub(super) watermark: Option<Watermark>,
     /// None of its objects is older. That much is known without its key too.
     pub(super) oldest: Time,
-    /// Its writer expects no later points than that but its own: see [`bypassed`].
+    /// Its writer expects no complete point from after this time: see [`bypassed`].
     pub(super) known_until: Option<Time>,
 }
 
@@ -276,14 +276,16 @@ pub(super) fn prevailing(all: &[PointName]) -> Vec<PointName> {
 /// A machine that is restored with its memory takes an old point for the last, and builds on that. Late uploads are passed over too, but
 /// the stream has their changes. They were begun before an election, a start or a failure, and so before the listing that follows those.
 pub(super) fn bypassed(all: &[PointName]) -> Vec<Time> {
-    let (mut times, mut last_complete) = (Vec::new(), 0);
+    let (mut times, mut last_complete) = (Vec::new(), None::<PointName>);
     let has_parent = |name: &PointName| all.binary_search_by_key(&name.parent, |it| it.time).is_ok();
     for name in prevailing(all) {
-        let is_unknown = name.parent != last_complete && name.known_until.is_some_and(|time| time < last_complete);
-        times.extend((is_unknown && has_parent(&name)).then_some(last_complete));
-        if name.kind == PointKind::Complete {
-            last_complete = name.time;
+        if let Some((last, known_until)) = last_complete.zip(name.known_until) {
+            // The rank tells it from a former leader's point that prevails only while expiry is under way.
+            let is_unknown = known_until < last.time.min(last.rank);
+            let has_overruled_parent = last.time < name.parent && has_parent(&name);
+            times.extend((is_unknown || has_overruled_parent).then_some(last.time));
         }
+        last_complete = Some(name).filter(|name| name.kind == PointKind::Complete).or(last_complete);
     }
     // If the clock has gone back too, the points of both histories alternate. The last one of each stands for the others.
     let parents =
@@ -354,8 +356,10 @@ mod tests {
         assert_eq!(among(&[name(30, 20, 20), name(40, 10, 15), name(50, 40, 40)]), [30]);
         assert_eq!(among(&[PointName { kind: Partial, ..name(30, 20, 20) }, name(40, 10, 10)]), [20]);
         assert_eq!(among(&[name(25, 10, 10), name(30, 20, 20), name(35, 25, 25)]), [30]);
-        assert_eq!(bypassed(&[first, PointName { rank: 35, ..left }, name(30, 10, 10), name(40, 30, 10)]), [20]);
+        assert_eq!(bypassed(&[first, PointName { rank: 35, ..left }, name(30, 10, 10), name(40, 30, 30)]), [20]);
         assert!(among(&[name(30, 10, 25), name(40, 30, 30)]).is_empty());
-        assert!(bypassed(&[left, name(30, 10, 10)]).is_empty());
+        assert_eq!(bypassed(&[left, name(30, 0, 5)]), [20]);
+        assert!(among(&[name(40, 30, 30)]).is_empty());
+        assert!(bypassed(&[PointName { rank: 5, ..left }, name(30, 15, 15)]).is_empty());
     }
 }

@@ -72,7 +72,7 @@ pub(super) struct Chain {
     newest: Option<PointName>,
     /// The time of the last complete one.
     complete_at: Option<Time>,
-    /// The time of its last listing, with [`Chain::skew`] until a point of its own overrules late ones: see [`PointName::known_until`].
+    /// The time of its last listing, or of its last complete point since: see [`PointName::known_until`].
     known_until: Time,
     /// It has written a confirmed point since the stream has come to be served here.
     has_taken_over: bool,
@@ -379,7 +379,7 @@ impl Chain {
         }
         self.has_taken_over |= confirmed_at.is_some();
         if is_complete {
-            (self.complete_at, self.known_until) = (Some(time), self.known_until.min(time));
+            (self.complete_at, self.known_until) = (Some(time), time);
             self.logged.clear();
         }
         (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live, proof)), false);
