@@ -75,9 +75,10 @@ impl Store {
 impl StreamSlot {
     /// The consumers that may wait for the messages that are not committed. `None` where the short cut does not apply.
     fn audience_ahead(&self, now: &Clock) -> Option<Numbers> {
+        // A proposer may have lost the lead in this turn, and a follower's draft is behind its stream.
+        let leader = self.leader().filter(|it| it.has_lease(now.tick()))?;
         let count = self.draft.last_seq() - self.stream.last_seq();
-        let has_news =
-            self.leader().filter(|it| it.has_lease(now.tick()))?.has_open_messages() && count <= MESSAGES_MAX;
+        let has_news = leader.has_open_messages() && count <= MESSAGES_MAX;
         if !has_news || self.consumers.is_empty() || self.stream.config().is_memory() {
             return None;
         }
