@@ -277,13 +277,15 @@ pub(super) fn prevailing(all: &[PointName]) -> Vec<PointName> {
 /// the stream has their changes. They were begun before an election, a start or a failure, and so before the listing that follows those.
 pub(super) fn bypassed(all: &[PointName]) -> Vec<Time> {
     let (mut times, mut last_complete) = (Vec::new(), None::<PointName>);
-    let has_parent = |name: &PointName| all.binary_search_by_key(&name.parent, |it| it.time).is_ok();
     for name in prevailing(all) {
-        if let Some((last, known_until)) = last_complete.zip(name.known_until) {
+        if let Some(last) = last_complete {
             // The rank tells it from a former leader's point that prevails only while expiry is under way.
-            let is_unknown = known_until < last.time.min(last.rank);
-            let has_overruled_parent = last.time < name.parent && has_parent(&name);
-            times.extend((is_unknown || has_overruled_parent).then_some(last.time));
+            let misses_it = |name: &PointName| name.known_until.is_some_and(|time| time < last.time.min(last.rank));
+            // The first point that has gone on without it may be overruled.
+            let parent =
+                |name: &&PointName| all.binary_search_by_key(&name.parent, |it| it.time).ok().map(|at| &all[at]);
+            let line = std::iter::successors(Some(&name), |child| parent(child).filter(|it| it.time < child.time));
+            times.extend(line.take_while(|it| last.time < it.time).any(misses_it).then_some(last.time));
         }
         last_complete = Some(name).filter(|name| name.kind == PointKind::Complete).or(last_complete);
     }
@@ -358,6 +360,7 @@ mod tests {
         assert_eq!(among(&[name(25, 10, 10), name(30, 20, 20), name(35, 25, 25)]), [30]);
         assert_eq!(bypassed(&[first, PointName { rank: 35, ..left }, name(30, 10, 10), name(40, 30, 30)]), [20]);
         assert!(among(&[name(30, 10, 25), name(40, 30, 30)]).is_empty());
+        assert!(bypassed(&[first, PointName { rank: 35, ..left }, name(30, 10, 25), name(40, 30, 30)]).is_empty());
         assert_eq!(bypassed(&[left, name(30, 0, 5)]), [20]);
         assert!(among(&[name(40, 30, 30)]).is_empty());
         assert!(bypassed(&[PointName { rank: 5, ..left }, name(30, 15, 15)]).is_empty());
