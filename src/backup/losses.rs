@@ -116,7 +116,7 @@ pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History
 }
 
 /// Those that only the names of points show so far.
-fn unrecorded(History { points, losses }: &History) -> impl Iterator<Item = Loss> {
+pub(super) fn unrecorded(History { points, losses }: &History) -> impl Iterator<Item = Loss> {
     let known = HashSet::<Time>::from_iter(losses.iter().filter_map(|loss| loss.last_point(points)));
     let times = bypassed(points).into_iter().filter(move |time| !known.contains(time));
     times.map(|point_time| Loss { point_time, forgotten_at: None })

@@ -20,7 +20,7 @@ use super::archive::Archive;
 use super::base::Base;
 use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Metadata, Place, Shards, Task, ask};
-use super::losses::Losses;
+use super::losses::{Losses, unrecorded};
 use super::marks::last_name;
 use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
@@ -66,7 +66,8 @@ pub(super) struct Stream {
 /// Where the backup of a stream stands.
 #[derive(Default)]
 pub(super) struct Chain {
-    /// Not after a failed write, which may have had its effect, nor behind an unconfirmed point, which may be overruled.
+    /// Not after a failed write, which may have had its effect, nor behind an unconfirmed point, which may be overruled, or a partial
+    /// one, whose objects may have expired meanwhile.
     pub(super) is_loaded: bool,
     /// The last name that prevails among its points.
     newest: Option<PointName>,
@@ -163,9 +164,12 @@ impl Chain {
                 self.read_base(context, stream, name).await?;
             }
         }
+        // The history that a restored memory has left may have let any upload expire that was under way.
+        let has_bypassed = unrecorded(&history).next().is_some();
         // An object that cannot be looked for must not keep a full backup from replacing it.
         if let Some(base) = self.base.as_ref().filter(|_| !self.has_former_key && !self.wants_full)
-            && let Ok(Some(_)) = context.archive.find_missing(base.point.samples(&stream.folder)).await
+            && (has_bypassed
+                || matches!(context.archive.find_missing(base.point.samples(&stream.folder)).await, Ok(Some(_))))
         {
             self.forget_missing_objects(context, stream).await?;
         }
@@ -378,6 +382,7 @@ impl Chain {
             self.expires_at = self.expires_at.into_iter().chain([expiry::due(time, context.retention_ns)]).min();
         }
         self.has_taken_over |= confirmed_at.is_some();
+        self.is_loaded &= is_complete;
         if is_complete {
             (self.complete_at, self.known_until) = (Some(time), time);
             self.logged.clear();

@@ -218,6 +218,21 @@ fn a_machine_that_is_restored_with_its_memory_keeps_the_points_that_it_knows_not
 }
 
 #[test]
+fn an_upload_that_has_expired_before_a_memory_was_restored_is_written_again() {
+    let (archive, mut origin, _) = with_bypassed_point();
+    // A start looks for the first and the last object anyway.
+    let [expired, _] = [(); 2].map(|()| {
+        origin.fill("S", 1, 100_000);
+        back_up(&origin.server);
+        archive.objects("data").pop().unwrap()
+    });
+    fs::remove_file(expired).unwrap();
+    origin.restart();
+    back_up(&origin.server);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
 fn a_loss_can_be_forgotten_before_its_server_has_noticed_it() {
     let (archive, origin, _) = with_bypassed_point();
     assert!(archive.forget().contains("the lost changes of 1 stream"));
