@@ -165,10 +165,10 @@ impl Chain {
             }
         }
         // The history that a restored memory has left may have let any upload expire that was under way.
-        let has_bypassed = unrecorded(&history).next().is_some();
+        let last_lost = unrecorded(&history).chain(history.losses.iter().copied()).map(|loss| loss.point_time).max();
         // An object that cannot be looked for must not keep a full backup from replacing it.
         if let Some(base) = self.base.as_ref().filter(|_| !self.has_former_key && !self.wants_full)
-            && (has_bypassed
+            && (base.point.before_loss < last_lost
                 || matches!(context.archive.find_missing(base.point.samples(&stream.folder)).await, Ok(Some(_))))
         {
             self.forget_missing_objects(context, stream).await?;
@@ -396,13 +396,15 @@ impl Chain {
         let archive = &context.archive;
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
         if name.kind == PointKind::Complete {
-            let samples = self.base.iter().map(|base| folder.point(base.name)).chain(point.samples(folder));
-            let missing = archive.find_missing(samples.collect()).await?;
-            // If this server was held up for the retention, the next leader has let them expire.
-            if let Some(path) = missing.filter(|_| name.time > now().saturating_sub(context.retention_ns)) {
+            // If this server was held up for the retention, the next writer may have let any of them expire.
+            let is_recent = || name.time > now().saturating_sub(context.retention_ns);
+            let parent = self.base.as_ref().map(|base| folder.point(base.name));
+            let missing =
+                archive.find_missing(point.samples(folder).into_iter().chain(parent.clone()).collect()).await?;
+            if let Some(path) = missing.filter(|path| is_recent() || Some(path) != parent.as_ref()) {
                 // The objects stay, since the next leader may have built on the point.
                 archive.delete(&[folder.point(name)]).await?;
-                return Err(Error::Missing(path));
+                return Err(if is_recent() { Error::Missing(path) } else { Error::Gone });
             }
             context.note_point(folder, name).await;
         }
