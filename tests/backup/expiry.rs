@@ -9,29 +9,31 @@ use super::{Archive, BRIEFLY, Origin, SYSTEM, back_up};
 use crate::support::cluster::ELECTION;
 use crate::support::{TIMEOUT, wait_until};
 
-/// The byte is one of those that name its key.
-fn damage_last_point(archive: &Archive) -> PathBuf {
+fn damage_last_point(archive: &Archive, at: usize) -> PathBuf {
     let last = archive.objects("points").pop().expect("a point");
     let mut content = fs::read(&last).expect("its file");
-    content[8] ^= 1;
+    content[at] ^= 1;
     fs::write(&last, content).expect("it can be written");
     last
 }
 
 #[test]
 fn a_damaged_point_replaces_no_other_while_the_archive_takes_no_new_one_and_is_logged_once() {
-    let (archive, mut origin) = Origin::backed_up(1, 100_000);
-    origin.fill("S", 1, 10);
-    back_up(&origin.server);
-    let (whole, time) = (origin.contents("S"), archive.entry("S")["time"].take());
-    origin.fill("S", 1, 10);
-    back_up(&origin.server);
-    damage_last_point(&archive);
-    origin.expire_without_new_points(&Origin::text(&archive, BRIEFLY));
-    wait_until("the earlier points have expired", TIMEOUT, || archive.objects("points").len() == 2);
-    origin.await_retry();
-    assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
-    assert_eq!(origin.server.stderr().matches("is damaged").count(), 1);
+    // The second byte is one of those that name its key.
+    for at in [0, 8] {
+        let (archive, mut origin) = Origin::backed_up(1, 100_000);
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        let (whole, time) = (origin.contents("S"), archive.entry("S")["time"].take());
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        damage_last_point(&archive, at);
+        origin.expire_without_new_points(&Origin::text(&archive, BRIEFLY));
+        wait_until("the earlier points have expired", TIMEOUT, || archive.objects("points").len() == 2);
+        origin.await_retry();
+        assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
+        assert_eq!(origin.server.stderr().matches("is damaged").count(), 1);
+    }
 }
 
 #[test]
@@ -43,7 +45,7 @@ fn an_idle_stream_gets_another_point_when_expiry_finds_its_last_one_damaged() {
     wait_until("the damage has come before expiry", ELECTION, || {
         origin.fill("S", 1, 10);
         back_up(&origin.server);
-        let damaged = damage_last_point(&archive);
+        let damaged = damage_last_point(&archive, 8);
         wait_until("one point is left", ELECTION, || archive.objects("points").len() == 1);
         !damaged.exists()
     });
