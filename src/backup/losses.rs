@@ -8,7 +8,7 @@
 //! so neither new messages nor a restart can hide the loss until then.
 //!
 //! A machine that is restored with its memory knows nothing of its last point, and compares nothing with it. The next listing shows that
-//! it has [`bypassed`] that, and one comes before any point expires.
+//! it has [`bypassed`] that. One comes when its clock is set, and in any case before a point expires.
 
 use std::collections::HashSet;
 
@@ -66,19 +66,6 @@ impl Losses {
             self.recorded.push(loss);
         }
         self.log(stream, time, !is_memory);
-        Ok(())
-    }
-
-    pub(super) async fn record_bypassed(
-        &mut self,
-        archive: &Archive,
-        stream: &Stream,
-        history: &History,
-        is_memory: bool,
-    ) -> Result<()> {
-        for loss in unrecorded(history) {
-            self.record(archive, stream, loss.point_time, is_memory).await?;
-        }
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! The names in an archive. None has a text of a user in it.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::fmt;
 
 use data_encoding::HEXLOWER;
@@ -276,7 +276,7 @@ pub(super) fn prevailing(all: &[PointName]) -> Vec<PointName> {
 /// A machine that is restored with its memory takes an old point for the last, and builds on that. Late uploads are passed over too, but
 /// the stream has their changes. They were begun before an election, a start or a failure, and so before the listing that follows those.
 pub(super) fn bypassed(all: &[PointName]) -> Vec<Time> {
-    let (mut times, mut last_complete) = (Vec::new(), None::<PointName>);
+    let (mut times, mut last_complete) = (BTreeSet::new(), None::<PointName>);
     for name in prevailing(all) {
         if let Some(last) = last_complete {
             // The rank tells it from a former leader's point that prevails only while expiry is under way.
@@ -290,10 +290,10 @@ pub(super) fn bypassed(all: &[PointName]) -> Vec<Time> {
         last_complete = Some(name).filter(|name| name.kind == PointKind::Complete).or(last_complete);
     }
     // If the clock has gone back too, the points of both histories alternate. The last one of each stands for the others.
-    let parents =
-        HashSet::<Time>::from_iter(all.iter().filter(|name| name.kind == PointKind::Complete).map(|name| name.parent));
-    times.retain(|time| !parents.contains(time));
-    times
+    for name in all.iter().filter(|name| name.kind == PointKind::Complete) {
+        times.remove(&name.parent);
+    }
+    Vec::from_iter(times)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use super::confirmation::SKEW_NS;
 use super::export::{Listed, SLICE_BYTES, SourceState, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
@@ -58,6 +59,8 @@ pub(super) struct Scheduler<'a> {
     listing_failure: Option<String>,
     reported_at: Instant,
     next_audit: Instant,
+    /// Both clocks at the last listing.
+    clocks: (Instant, Time),
 }
 
 /// A stream that is served here.
@@ -147,6 +150,7 @@ impl<'a> Scheduler<'a> {
             listing_failure: None,
             reported_at,
             next_audit: reported_at + AUDIT_INTERVAL,
+            clocks: (Instant::now(), now()),
         }
     }
 
@@ -194,6 +198,7 @@ impl<'a> Scheduler<'a> {
     /// another listing is needed for a stream that may come to be served here.
     async fn list(&mut self, is_round: bool) -> Result<Option<Duration>> {
         let (begun, begun_time) = (Instant::now(), now());
+        self.compare_clocks(begun, begun_time);
         if self.context.is_doubted.get() || self.next_audit <= begun {
             self.audit().await?;
         }
@@ -245,12 +250,28 @@ impl<'a> Scheduler<'a> {
         Ok((all, awaits_source))
     }
 
+    /// A machine that is restored with its memory knows nothing of its latest points. The only sign is that its calendar is set.
+    fn compare_clocks(&mut self, instant: Instant, time: Time) {
+        let (instant_before, time_before) = std::mem::replace(&mut self.clocks, (instant, time));
+        let step_ns = time - time_before - (instant - instant_before).as_nanos() as i64;
+        if step_ns.abs() > SKEW_NS {
+            let seconds = step_ns / 1_000_000_000;
+            tracing::info!("Backup: the clock was set by {seconds:+} s; all streams are compared with the archive");
+            self.distrust_all();
+        }
+    }
+
+    /// As after a start, each stream is compared with what the archive has.
+    fn distrust_all(&mut self) {
+        self.streams.values_mut().for_each(|tracked| tracked.is_stale = true);
+        self.sweeps = Sweeps::default();
+    }
+
     /// Has all streams compared with the archive again if that was emptied, set back or exchanged.
     async fn audit(&mut self) -> Result<()> {
         if self.context.is_doubted.take() || !self.is_archive_as_known().await? {
             tracing::warn!("Backup: the archive lacks something that was written to it; is it the right one?");
-            self.streams.values_mut().for_each(|tracked| tracked.is_stale = true);
-            self.sweeps = Sweeps::default();
+            self.distrust_all();
         }
         self.sweeps.audit();
         self.next_audit = Instant::now() + AUDIT_INTERVAL;
@@ -427,8 +448,9 @@ async fn step(
     Order { listed, is_full, may_merge, reviews_losses }: Order,
     outcome: &mut Outcome,
 ) -> Result<()> {
-    let chain = &mut outcome.chain;
+    let (chain, since) = (&mut outcome.chain, now());
     let must_list = !chain.is_loaded
+        || listed.is_some() && !chain.is_established()
         || chain.has_expired()
         || reviews_losses && chain.losses.is_any_forgotten(&context.archive, &stream.folder).await?;
     if must_list {
@@ -439,7 +461,7 @@ async fn step(
     }
     let mut failure = None;
     if listed.is_some() && listed != chain.fingerprint() {
-        let written = chain.step(context, stream, may_merge).await;
+        let written = chain.step(context, stream, since, may_merge).await;
         Written { covered: outcome.covered, failure } =
             written.unwrap_or_else(|error| Written { covered: None, failure: Some(error) });
     }

@@ -66,8 +66,7 @@ pub(super) struct Stream {
 /// Where the backup of a stream stands.
 #[derive(Default)]
 pub(super) struct Chain {
-    /// Not after a failed write, which may have had its effect, nor behind an unconfirmed point, which may be overruled, or a partial
-    /// one, whose objects may have expired meanwhile.
+    /// Not after a failed write, which may have had its effect.
     pub(super) is_loaded: bool,
     /// The last name that prevails among its points.
     newest: Option<PointName>,
@@ -164,8 +163,9 @@ impl Chain {
                 self.read_base(context, stream, name).await?;
             }
         }
+        let bypassed = Vec::from_iter(unrecorded(&history));
         // The history that a restored memory has left may have let any upload expire that was under way.
-        let last_lost = unrecorded(&history).chain(history.losses.iter().copied()).map(|loss| loss.point_time).max();
+        let last_lost = bypassed.iter().chain(&history.losses).map(|loss| loss.point_time).max();
         // An object that cannot be looked for must not keep a full backup from replacing it.
         if let Some(base) = self.base.as_ref().filter(|_| !self.has_former_key && !self.wants_full)
             && (base.point.before_loss < last_lost
@@ -181,10 +181,19 @@ impl Chain {
         self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
         self.losses.take_listed(stream, &history.losses);
         let is_memory = self.base.as_ref().is_some_and(|base| base.point.is_memory);
-        self.losses.record_bypassed(&context.archive, stream, &history, is_memory).await?;
+        for loss in bypassed {
+            self.losses.record(&context.archive, stream, loss.point_time, is_memory).await?;
+        }
         self.before_loss = self.before_loss.max(self.losses.latest());
         (self.expires_at, self.is_loaded) = (expiry::next(&names, &history.losses, context.retention_ns), true);
         Ok(())
+    }
+
+    /// Whether its next point needs no listing. That holds only behind a complete, confirmed point of its own: such a point keeps its
+    /// objects, outranks former writers, and tells to the nanosecond which later ones were [bypassed](super::names::bypassed).
+    pub(super) fn is_established(&self) -> bool {
+        let is_final = |base: &Base| base.name.kind == PointKind::Complete && !base.point.is_unconfirmed;
+        self.has_taken_over && self.base.as_ref().is_some_and(is_final)
     }
 
     /// How far the clock of the writer before may be ahead.
@@ -266,15 +275,22 @@ impl Chain {
         self.wants_full = true;
     }
 
-    /// Writes a point. An error ends a full backup, since the changes alone may still get through.
-    pub(super) async fn step(&mut self, context: &Rc<Context>, stream: &Stream, may_merge: bool) -> Result<Written> {
-        let mut written = self.write_point(context, stream, may_merge).await;
+    /// Writes a point. An error ends a full backup, since the changes alone may still get through. `since` is a time before the listing,
+    /// if this step has had one.
+    pub(super) async fn step(
+        &mut self,
+        context: &Rc<Context>,
+        stream: &Stream,
+        since: Time,
+        may_merge: bool,
+    ) -> Result<Written> {
+        let mut written = self.write_point(context, stream, since, may_merge).await;
         if let Err(Error::Missing(_)) = written {
             context.is_doubted.set(true);
             let anew = async {
                 self.load(context, stream).await?;
                 self.forget_missing_objects(context, stream).await?;
-                self.write_point(context, stream, may_merge).await
+                self.write_point(context, stream, since, may_merge).await
             };
             written = anew.await;
         }
@@ -287,7 +303,13 @@ impl Chain {
     }
 
     /// Fails with [`Error::Missing`], and leaves no point, if the archive has lost what that builds on.
-    async fn write_point(&mut self, context: &Rc<Context>, stream: &Stream, may_merge: bool) -> Result<Written> {
+    async fn write_point(
+        &mut self,
+        context: &Rc<Context>,
+        stream: &Stream,
+        since: Time,
+        may_merge: bool,
+    ) -> Result<Written> {
         let (archive, folder) = (&context.archive, &stream.folder);
         // Somebody may have emptied the archive.
         if let Some(base) = &self.base
@@ -305,19 +327,18 @@ impl Chain {
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
         let confirmed_at = confirm(context, stream, own.is_some()).await?;
-        // If its machine has been restored with its memory since the capture, this rank would overrule the points that were lost.
-        if now() - time > SKEW_NS && last_name(archive, folder).await? != self.newest {
+        // If its machine has been restored with its memory during this step, the point would hide those that were lost.
+        if now() - since > SKEW_NS && last_name(archive, folder).await? != self.newest {
             return Err(Error::Gone);
         }
         let rank = confirmed_at.map_or(0, |time| time + self.skew());
         let mut name = PointName::after(self.newest, time, rank, PointKind::Partial);
         name.watermark = Some(proposal.watermark);
         if let Some(parent) = own.filter(|_| confirmed_at.is_none()) {
-            let is_unchanged = self.archived_fingerprint() == Some(fingerprint);
-            (name.rank, self.is_loaded) = (parent.rank, false);
-            if is_unchanged {
+            if self.archived_fingerprint() == Some(fingerprint) {
                 return Ok(Written { covered: Some(begun), failure: None });
             }
+            name.rank = parent.rank;
         }
         if let Some(lost_at) = self.complete_at.filter(|_| has_lost) {
             self.losses.record(archive, stream, lost_at, is_memory).await?;
@@ -382,7 +403,6 @@ impl Chain {
             self.expires_at = self.expires_at.into_iter().chain([expiry::due(time, context.retention_ns)]).min();
         }
         self.has_taken_over |= confirmed_at.is_some();
-        self.is_loaded &= is_complete;
         if is_complete {
             (self.complete_at, self.known_until) = (Some(time), time);
             self.logged.clear();

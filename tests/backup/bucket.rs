@@ -1,9 +1,9 @@
 //! A real server of S3, on this machine and with static keys.
 
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Stdio;
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex, mpsc};
 use std::{fs, thread};
 
 use serde_json::json;
@@ -56,6 +56,64 @@ fn listen(mut serve: impl FnMut(usize, TcpStream) + Send + 'static) -> String {
     url
 }
 
+pub(super) fn endpoint(archive: &Archive) -> &str {
+    &archive.variables[0].1
+}
+
+/// Passes a connection on to the server. `inspect` sees each piece of a request before that does.
+fn relay(mut client: TcpStream, endpoint: &str, mut inspect: impl FnMut(&str) + Send + 'static) {
+    let mut server = TcpStream::connect(endpoint.replace("http://", "")).expect("minio listens");
+    let [mut from, mut to] = [&server, &client].map(|end| end.try_clone().expect("a descriptor"));
+    thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Write)));
+    thread::spawn(move || -> io::Result<()> {
+        let mut piece = vec![0; 65_536];
+        while let count @ 1.. = client.read(&mut piece)? {
+            inspect(&String::from_utf8_lossy(&piece[..count]));
+            server.write_all(&piece[..count])?;
+        }
+        server.shutdown(Shutdown::Write)
+    });
+}
+
+/// Controls a [`holding_proxy`].
+#[derive(Clone, Default)]
+pub(super) struct Holder(Arc<Mutex<Option<mpsc::Sender<HeldPoint>>>>);
+
+/// Its upload goes on when this is dropped.
+pub(super) struct HeldPoint {
+    pub(super) name: String,
+    _release: mpsc::Sender<()>,
+}
+
+impl Holder {
+    pub(super) fn hold_next_point(&self, cause: impl FnOnce()) -> HeldPoint {
+        let (sender, points) = mpsc::channel();
+        *self.0.lock().expect("nothing panics") = Some(sender);
+        cause();
+        points.recv_timeout(TIMEOUT).expect("a point is uploaded")
+    }
+
+    fn inspect(&self, request: &str) {
+        let path = request.strip_prefix("PUT ").and_then(|rest| rest.split(' ').next());
+        let Some((_, name)) = path.and_then(|path| path.split_once("/points/")) else { return };
+        let Some(test) = self.0.lock().expect("nothing panics").take() else { return };
+        let (release, released) = mpsc::channel();
+        test.send(HeldPoint { name: name.to_owned(), _release: release }).expect("the test waits");
+        released.recv().expect_err("nothing is sent");
+    }
+}
+
+/// Returns its endpoint.
+pub(super) fn holding_proxy(archive: &Archive) -> (String, Holder) {
+    let (endpoint, holder) = (endpoint(archive).to_owned(), Holder::default());
+    let shared = holder.clone();
+    let proxy = listen(move |_, client| {
+        let holder = shared.clone();
+        relay(client, &endpoint, move |request| holder.inspect(request));
+    });
+    (proxy, holder)
+}
+
 /// For a request without a body. `body` is given its head.
 fn respond(mut client: TcpStream, status: &str, body: impl FnOnce(&str) -> String) {
     let lines = BufReader::new(&client).lines().map_while(Result::ok);
@@ -66,20 +124,15 @@ fn respond(mut client: TcpStream, status: &str, body: impl FnOnce(&str) -> Strin
 #[test]
 fn requests_that_the_bucket_asks_to_slow_down_are_repeated() {
     let (_process, archive) = start();
-    let (endpoint, (refused, refusals)) = (archive.variables[0].1.clone(), mpsc::channel());
-    let target = endpoint.replace("http://", "");
+    let (target, (refused, refusals)) = (endpoint(&archive).to_owned(), mpsc::channel());
     let proxy = listen(move |nth, client| {
         if let Some(status) = ["503 Slow Down", "500 Internal Server Error"].get(nth) {
             refused.send(()).expect("the test waits");
             return respond(client, status, |_| String::new());
         }
-        let server = TcpStream::connect(&target).expect("minio listens");
-        for (from, to) in [(&client, &server), (&server, &client)] {
-            let [mut from, mut to] = [from, to].map(|end| end.try_clone().expect("a descriptor"));
-            thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Write)));
-        }
+        relay(client, &target, |_| ());
     });
-    let mut origin = Origin::start_with(&Origin::text(&archive, "").replace(&endpoint, &proxy));
+    let mut origin = Origin::start_with(&Origin::text(&archive, "").replace(endpoint(&archive), &proxy));
     origin.create("S", &json!({}));
     origin.fill("S", 3, 10);
     back_up(&origin.server);

@@ -21,7 +21,7 @@ impl Archive {
     }
 
     /// The latest first.
-    fn times_before_losses(&self, stream: &str) -> Vec<String> {
+    pub(super) fn times_before_losses(&self, stream: &str) -> Vec<String> {
         serde_json::from_value(self.entry(stream)["before_losses"].take()).expect("a list of times")
     }
 
@@ -36,7 +36,7 @@ impl Archive {
 }
 
 #[track_caller]
-fn await_streams_with_losses(server: &Server, count: u64) {
+pub(super) fn await_streams_with_losses(server: &Server, count: u64) {
     wait_until("they are counted", ELECTION, || {
         Metrics::of(server, "").sum("leat_backup_streams_with_losses", "") == count
     });
@@ -174,71 +174,6 @@ fn a_forgotten_loss_is_named_for_as_long_as_its_point_stays() {
     origin.await_retry();
     let listed = archive.run(&format!("backup list --at {time}"), 0);
     assert!(listed.contains("it has lost changes after this point"), "{listed}");
-}
-
-/// `S` has lost two messages with a machine that was restored with its memory, and has gone on. Only the commands know that yet.
-fn with_bypassed_point() -> (Archive, Origin, Vec<Value>) {
-    let archive = Archive::directory();
-    let mut origin = Origin::start(&archive, "interval: 100ms, retention: 1h");
-    origin.create("S", &json!({}));
-    origin.fill("S", 1, 10);
-    back_up(&origin.server);
-    // What the machine has done after its snapshot is done by a copy, while it stands still.
-    origin.server.signal(libc::SIGSTOP);
-    let mut later = Origin::start_with(&format!("jetstream {{ store_dir: store }}\n{SYSTEM}"));
-    later.config.rewrite(&Origin::text(&archive, ""));
-    later.restore_volume(&Snapshot::of(&origin.server.dir().join("store")));
-    later.fill("S", 2, 10);
-    back_up(&later.server);
-    let (whole, time) = (later.contents("S"), archive.entry("S")["time"].take());
-    later.server.kill();
-    origin.server.signal(libc::SIGCONT);
-    // The first point of the copy outranks those of the next two seconds.
-    wait_until("a new point prevails", TIMEOUT, || {
-        origin.fill("S", 1, 10);
-        back_up(&origin.server);
-        archive.entry("S")["time"] != time
-    });
-    assert_eq!(archive.entry("S")["before_losses"], json!([time]));
-    (archive, origin, whole)
-}
-
-#[test]
-fn a_machine_that_is_restored_with_its_memory_keeps_the_points_that_it_knows_nothing_of() {
-    let (archive, mut origin, whole) = with_bypassed_point();
-    let time = archive.times_before_losses("S").remove(0);
-    let messages = origin.api.messages("S");
-    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
-    await_streams_with_losses(&origin.server, 1);
-    let first_later = archive.objects("points").pop().unwrap();
-    origin.fill("S", 1, 10);
-    wait_until("later points expire", TIMEOUT, || !first_later.exists());
-    assert_eq!(archive.entry("S")["messages"], messages + 1);
-    assert_eq!(archive.restored(&format!("--at {time}")).contents("S"), whole);
-}
-
-#[test]
-fn an_upload_that_has_expired_before_a_memory_was_restored_is_written_again() {
-    let (archive, mut origin, _) = with_bypassed_point();
-    // A start looks for the first and the last object anyway.
-    let [expired, _] = [(); 2].map(|()| {
-        origin.fill("S", 1, 100_000);
-        back_up(&origin.server);
-        archive.objects("data").pop().unwrap()
-    });
-    fs::remove_file(expired).unwrap();
-    origin.restart();
-    back_up(&origin.server);
-    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
-}
-
-#[test]
-fn a_loss_can_be_forgotten_before_its_server_has_noticed_it() {
-    let (archive, origin, _) = with_bypassed_point();
-    assert!(archive.forget().contains("the lost changes of 1 stream"));
-    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
-    wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
-    assert!(!origin.server.stderr().contains("has lost changes"));
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod cluster;
 mod expiry;
 mod faults;
 mod losses;
+mod memories;
 mod moves;
 mod namesakes;
 mod streams;
@@ -109,9 +110,10 @@ impl Archive {
         Origin::start_with(&format!("jetstream {{ store_dir: {store:?}\n{key} }}"))
     }
 
-    /// The files in the folders with this name.
+    /// The objects in the folders with this name. MinIO has a folder for each.
     fn objects(&self, folder: &str) -> Vec<PathBuf> {
         let mut found = files_below(self.dir.path());
+        found.iter_mut().filter(|path| path.ends_with("xl.meta")).for_each(|path| _ = path.pop());
         found.retain(|path| path.parent().is_some_and(|parent| parent.ends_with(folder)));
         found.sort();
         found

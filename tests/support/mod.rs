@@ -20,6 +20,7 @@ mod client;
 pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod disk;
+pub(crate) mod fake_clock;
 mod http;
 pub(crate) mod installs;
 pub(crate) mod js_api;
