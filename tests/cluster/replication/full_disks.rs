@@ -32,16 +32,20 @@ fn publish(caller: &mut Caller, stream: &str) -> Option<u64> {
 }
 
 fn fill_disks(caller: &mut Caller, stream: &str) {
-    let mut refusals = 0;
-    wait_until("the disks are full", ELECTION, || {
-        refusals = match publish(caller, stream) {
-            Some(10023) => refusals + 1,
-            Some(0) => 0,
+    // Each stored message has a time limit of its own, since the last ones fit only one by one.
+    let is_full = |_| {
+        let mut refusals = 0;
+        wait_for("a message is stored, or the disks are full", ELECTION, || match publish(caller, stream) {
+            Some(0) => Some(false),
+            Some(10023) => {
+                refusals += 1;
+                (refusals == 100).then_some(true)
+            }
             // A busy machine, or an election, says nothing of the disks.
-            _ => refusals,
-        };
-        refusals == 100
-    });
+            _ => None,
+        })
+    };
+    assert!((0..250).any(is_full), "the disks get full");
     assert!(info(caller, stream)["state"]["messages"].as_u64() < Some(250), "the disks are the limit");
 }
 
