@@ -10,6 +10,7 @@ use super::writer::Context;
 use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::Reader;
+use crate::storage::store::Watermark;
 use crate::storage::stream::{Live, Stamp};
 
 pub(super) struct Base {
@@ -40,8 +41,15 @@ impl Base {
         Self { name, point, live, kinship: Kinship::Known, proof: Some(proof), is_whole: true }
     }
 
-    pub(super) fn read(name: PointName, point: Point, live: Live, present: &Outline) -> Self {
-        let has_watermark = name.watermark.is_some_and(|it| present.watermarks.covers(it));
+    /// See [`PointName::sound_watermark`].
+    pub(super) fn read(
+        name: PointName,
+        watermark: Option<Watermark>,
+        point: Point,
+        live: Live,
+        present: &Outline,
+    ) -> Self {
+        let has_watermark = watermark.is_some_and(|it| present.watermarks.covers(it));
         let kinship = if !present.live.may_follow(&live) || !has_watermark {
             Kinship::Doubtful
         } else if (present.live.last(), present.last_time) == (live.last(), point.last_time) {
@@ -49,7 +57,7 @@ impl Base {
         } else {
             Kinship::Possible
         };
-        Self { name, point, live, kinship, proof: name.watermark.map(Proof::Watermark), is_whole: true }
+        Self { name, point, live, kinship, proof: watermark.map(Proof::Watermark), is_whole: true }
     }
 
     /// A stream that is listed with it needs no point.

@@ -9,7 +9,8 @@ use std::ops::RangeInclusive;
 
 use super::archive::{ATTEMPT_TIMEOUT, Archive, History};
 use super::names::{Folder, Loss, PointKind, PointName, prevailing};
-use super::{Error, Result, now};
+use super::writer::Context;
+use super::{Error, Result};
 use crate::base::clock::Time;
 
 /// Points stay longer by up to one of so many parts of the retention, so that several go at once.
@@ -46,8 +47,8 @@ pub(super) fn next(names: &[PointName], losses: &[Loss], retention_ns: i64) -> O
 }
 
 /// `known` are the losses of the listing before. One listing can miss both names of a loss that is being forgotten, but two cannot.
-pub(super) async fn run(archive: &Archive, folder: &Folder, known: &[Loss], retention_ns: i64) -> Result<Outcome> {
-    let cutoff = now() - retention_ns;
+pub(super) async fn run(context: &Context, folder: &Folder, known: &[Loss]) -> Result<Outcome> {
+    let (archive, retention_ns, cutoff) = (&context.archive, context.retention_ns, context.calendar.cutoff());
     let History { points, losses } = archive.history(folder).await?;
     let losses = BTreeSet::from_iter([known, &losses].concat());
     let holds = |loss: &Loss| loss.forgotten_at.is_none_or(|time| time > cutoff) && loss.has_point(&points);

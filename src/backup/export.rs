@@ -40,6 +40,8 @@ pub(crate) type Answer<T> = oneshot::Sender<Result<T>>;
 pub(crate) enum Task {
     /// For the first shard, with the version of [`Existing::Listed`] that is known.
     Sources(Option<Version>, Answer<Vec<SourceState>>),
+    /// The [offset](crate::base::clock::Clock::offset) of the shard's clock.
+    Calendar(Answer<i64>),
     /// Those that a meta group on the shard has recorded, or else its stores.
     Deletions(Option<Place>, Answer<Vec<Deletion>>),
     /// Has it notified once, when a replica of the shard loses its leader. Its stream may be served here next.

@@ -15,8 +15,8 @@ use std::collections::HashSet;
 use super::archive::{Archive, History};
 use super::names::{Folder, Loss, bypassed};
 use super::writer::{Stream, describe};
-use super::{Error, Result, now};
-use crate::base::clock::Time;
+use super::{Error, Result};
+use crate::base::clock::{Time, calendar};
 use crate::jetstream::api::time::WireTime;
 
 /// Those of one stream that are not forgotten.
@@ -41,11 +41,6 @@ impl Losses {
         if let Some(latest) = self.recorded.last() {
             self.log(stream, latest.point_time, true);
         }
-    }
-
-    /// The time of the point of the last one.
-    pub(super) fn latest(&self) -> Option<Time> {
-        self.recorded.iter().map(|loss| loss.point_time).max()
     }
 
     /// The stream lacks changes that the complete point of that time has. Its writer has to be confirmed: a former leader lacks changes
@@ -96,7 +91,7 @@ impl Losses {
 pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History) -> Result<bool> {
     let all = Vec::from_iter(unforgotten(&history.losses).copied().chain(unrecorded(history)));
     for &loss in &all {
-        archive.put_sealed(&folder.loss(Loss { forgotten_at: Some(now()), ..loss }), []).await?;
+        archive.put_sealed(&folder.loss(Loss { forgotten_at: Some(calendar()), ..loss }), []).await?;
         archive.delete(&[folder.loss(loss)]).await?;
     }
     Ok(!all.is_empty())

@@ -11,8 +11,8 @@ use super::confirmation::SKEW_NS;
 use super::export::{Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::writer::Context;
-use super::{Error, Result, losses, now};
-use crate::base::clock::Time;
+use super::{Error, Result, losses};
+use crate::base::clock::{Time, calendar};
 
 /// Counts of folders.
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<Fo
         let lost = prevailing(&history.points).pop().filter(|name| name.kind == PointKind::Lost);
         if let Some(lost) = lost {
             // With the same rank it is overruled if the stream has just come back, and has written a point.
-            let mark = PointName { time: now().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
+            let mark = PointName { time: calendar().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
             archive.put_sealed(&folder.point(mark), []).await?;
         }
         Ok((lost.is_some(), losses::forget(archive, &folder, &history).await?))
@@ -61,7 +61,7 @@ pub(super) async fn mark(
     meta_lead: Option<(Place, u64)>,
 ) -> Result<PointName> {
     let archive = &context.archive;
-    let time = now();
+    let time = context.calendar.now();
     let rank = confirm(context, meta_lead).await?.unwrap_or(time);
     if let Some(mark) = last.filter(|name| name.kind == kind) {
         return Ok(mark);
@@ -87,7 +87,7 @@ pub(super) async fn unmark(
         }
         confirm(context, meta_lead).await?;
         // Its rank overrules no point, but a mark that is just being forgotten.
-        let back = PointName::after(last, now(), mark.rank, PointKind::Back);
+        let back = PointName::after(last, context.calendar.now(), mark.rank, PointKind::Back);
         archive.put_sealed(&folder.point(back), []).await?;
     }
     archive.delete(&[folder.flag()]).await

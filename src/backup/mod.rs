@@ -35,6 +35,7 @@
 
 pub(crate) mod archive;
 mod base;
+mod calendar;
 pub(crate) mod catalog;
 mod confirmation;
 pub(crate) mod contents;
@@ -57,11 +58,8 @@ mod unserved;
 mod uploads;
 mod writer;
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 pub(crate) use self::marks::{Forgotten, forget_lost};
 pub(crate) use self::thread::{Archivers, Duty, Report, Settings, Status};
-use crate::base::clock::Time;
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -90,8 +88,4 @@ fn first_and_more(all: impl IntoIterator<Item: std::fmt::Display>) -> Option<Str
         0 => first.to_string(),
         more => format!("{first} and {more} more"),
     })
-}
-
-fn now() -> Time {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as Time)
 }

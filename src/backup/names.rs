@@ -16,6 +16,12 @@ const LOSS: &str = ".loss";
 const OLDEST: &str = "_o";
 const KNOWN_UNTIL: &str = "_k";
 const TIERS: &str = "tiers-";
+/// No name has a later time, so that sums cannot overflow.
+const TIME_MAX: Time = Time::MAX / 2 - 1;
+/// A later time of a clock counts as this one, which leaves room for successors.
+const CLOCK_MAX: Time = TIME_MAX - TIME_MAX / 64;
+/// See [`PointName::after`].
+const GAP_NS_MAX: i64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Protocol {
@@ -201,10 +207,21 @@ impl PointName {
         Self { time, rank, parent: 0, kind, watermark: None, oldest: 0, known_until: None }
     }
 
-    /// One without a parent that follows `last`, whatever the clock of its writer has said.
+    /// One without a parent that follows `last`, whatever the clock of its writer has said. If that is behind, it still decides on the
+    /// gap, so that both histories of a restored memory do not get the same times.
     pub(super) fn after(last: Option<Self>, time: Time, rank: Time, kind: PointKind) -> Self {
         let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + 1));
-        Self::new(time.max(time_min), rank.max(rank_min), kind)
+        let gap = time.rem_euclid(GAP_NS_MAX);
+        let time = Some(time.min(CLOCK_MAX)).filter(|time| *time >= time_min).unwrap_or(time_min + gap);
+        Self::new(time, rank.min(CLOCK_MAX).max(rank_min), kind)
+    }
+
+    /// Its watermark, unless another of `all` points has come as far in that series. Then a restored memory has gone on in it twice, and
+    /// a stream with a later watermark may be of the other history.
+    pub(super) fn sound_watermark(&self, all: &[Self]) -> Option<Watermark> {
+        let mut others = all.iter().filter_map(|name| name.watermark);
+        self.watermark
+            .filter(|own| !others.any(|it| it.series == own.series && it != *own && it.count() >= own.count()))
     }
 
     /// The reverse of [`Folder::point`], for the last part of a path.
@@ -258,7 +275,7 @@ fn parse_watermark(text: &str) -> Option<Watermark> {
 }
 
 fn parse_times(text: &str) -> Option<Vec<Time>> {
-    text.split('-').map(|number| number.parse().ok().filter(|time| *time < Time::MAX / 2)).collect()
+    text.split('-').map(|number| number.parse().ok().filter(|time| *time <= TIME_MAX)).collect()
 }
 
 /// Those of a folder's names that count, oldest first like `all`. One is *overruled* if an earlier one has a higher rank.
@@ -334,6 +351,18 @@ mod tests {
             assert_eq!((Loss::parse(text), PointName::parse(text)), (Some(loss), None));
             assert_eq!(folder.loss(loss), format!("{folder}/points/{text}"));
         }
+    }
+
+    #[test]
+    fn any_clock_gives_a_name_that_parses_and_follows() {
+        let folder = Folder::new(&Source::new(Protocol::JetStream, &[1; 8]), "A", "S", 1);
+        let mut last = None;
+        for time in [20, 10, Time::MAX, Time::MAX, 30] {
+            let name = PointName::after(last, time, time, Complete);
+            assert_eq!(PointName::parse(folder.point(name).rsplit('/').next().unwrap()), Some(name));
+            assert!(last.replace(name).is_none_or(|last| last.time < name.time && last.rank < name.rank));
+        }
+        assert_ne!(PointName::after(last, 40, 0, Complete), PointName::after(last, 50, 0, Complete));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use super::Result;
 use super::export::{Capture, Metadata, Task, WatermarkUpdate, ask};
 use super::writer::{Context, Stream};
+use crate::base::clock::Time;
 use crate::storage::store::Watermark;
 
 #[derive(Clone, Copy)]
@@ -40,12 +41,12 @@ impl Proof {
 
 impl Watermarker {
     /// A stream that has not changed keeps its watermark, so an archive that fails costs the store no writes.
-    pub(super) fn propose(&self, Capture { metadata, live, .. }: &Capture) -> Proposal {
+    pub(super) fn propose(&self, Capture { metadata, live, .. }: &Capture, time: Time) -> Proposal {
         let contents = [metadata.fingerprint, live.last(), live.messages()];
         let watermark = match self.committed.filter(|last| metadata.watermarks.covers(last.watermark)) {
             Some(last) if last.contents == contents => last.watermark,
-            Some(Proposal { watermark: last, .. }) => Watermark { number: last.number + 1, ..last },
-            None => Watermark { series: fastrand::u64(..), number: 1 },
+            Some(Proposal { watermark: last, .. }) => last.next(time),
+            None => Watermark { series: fastrand::u64(..), number: 0 }.next(time),
         };
         Proposal { watermark, contents, damage_removals: metadata.damage_removals }
     }

@@ -8,14 +8,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::confirmation::SKEW_NS;
 use super::export::{Listed, SLICE_BYTES, SourceState, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
 use super::unserved::Unserved;
 use super::writer::{Chain, Context, Stream, Written, describe};
-use super::{Error, Result, now};
+use super::{Error, Result};
 use crate::base::clock::Time;
 
 /// Streams that are written at once, as far as [`Context::upload_bytes`] allow.
@@ -59,8 +58,6 @@ pub(super) struct Scheduler<'a> {
     listing_failure: Option<String>,
     reported_at: Instant,
     next_audit: Instant,
-    /// Both clocks at the last listing.
-    clocks: (Instant, Time),
 }
 
 /// A stream that is served here.
@@ -114,8 +111,8 @@ impl Tracked {
         self.covered < listed_at
     }
 
-    fn has_work(&self, listed_at: Instant) -> bool {
-        let has_expired = self.chain.as_ref().is_some_and(Chain::has_expired);
+    fn has_work(&self, context: &Context, listed_at: Instant) -> bool {
+        let has_expired = self.chain.as_ref().is_some_and(|chain| chain.has_expired(context));
         self.is_behind(listed_at) || has_expired || self.reviews_losses || self.failure.is_some()
     }
 
@@ -130,9 +127,9 @@ impl Tracked {
 impl<'a> Scheduler<'a> {
     pub(super) fn new(context: Context, shared: &'a Shared) -> Self {
         let (streams, queue, retry_queue, steps, retries, sweeps) = Default::default();
-        let (context, listed_at, reported_at) = (Rc::new(context), shared.progress().covered, Instant::now());
+        let (listed_time, listed_at, reported_at) = (context.calendar.now(), shared.progress().covered, Instant::now());
         Self {
-            context,
+            context: Rc::new(context),
             shared,
             streams,
             queue,
@@ -141,7 +138,7 @@ impl<'a> Scheduler<'a> {
             retries,
             sweeps,
             listed_at,
-            listed_time: now(),
+            listed_time,
             listed_before: listed_at,
             leader_lost: Arc::default(),
             unserved: Unserved::default(),
@@ -150,7 +147,6 @@ impl<'a> Scheduler<'a> {
             listing_failure: None,
             reported_at,
             next_audit: reported_at + AUDIT_INTERVAL,
-            clocks: (Instant::now(), now()),
         }
     }
 
@@ -161,7 +157,7 @@ impl<'a> Scheduler<'a> {
             let relist_in = tokio::select! {
                 () = tokio::time::sleep_until(next_listing.into()) => {
                     let is_due = round_at <= Instant::now();
-                    round_at = if is_due { next_round(interval) } else { round_at };
+                    round_at = if is_due { next_round(self.context.calendar.now(), interval) } else { round_at };
                     next_listing = round_at;
                     let listed = self.list(is_due || self.listing_failure.is_some() || self.context.is_doubted.get()).await;
                     self.listing_failure = listed.as_ref().err().map(|error| self.shared.note_failure(error.to_string()));
@@ -197,8 +193,9 @@ impl<'a> Scheduler<'a> {
     /// Between two rounds it is only for what has failed or was not served, and the changes of other streams wait. Returns how soon
     /// another listing is needed for a stream that may come to be served here.
     async fn list(&mut self, is_round: bool) -> Result<Option<Duration>> {
-        let (begun, begun_time) = (Instant::now(), now());
-        self.compare_clocks(begun, begun_time);
+        let begun = Instant::now();
+        self.read_calendar().await?;
+        let begun_time = self.context.calendar.now();
         if self.context.is_doubted.get() || self.next_audit <= begun {
             self.audit().await?;
         }
@@ -251,14 +248,13 @@ impl<'a> Scheduler<'a> {
     }
 
     /// A machine that is restored with its memory knows nothing of its latest points. The only sign is that its calendar is set.
-    fn compare_clocks(&mut self, instant: Instant, time: Time) {
-        let (instant_before, time_before) = std::mem::replace(&mut self.clocks, (instant, time));
-        let step_ns = time - time_before - (instant - instant_before).as_nanos() as i64;
-        if step_ns.abs() > SKEW_NS {
+    async fn read_calendar(&mut self) -> Result<()> {
+        if let Some(step_ns) = self.context.calendar.read(&*self.context.shards).await? {
             let seconds = step_ns / 1_000_000_000;
             tracing::info!("Backup: the clock was set by {seconds:+} s; all streams are compared with the archive");
             self.distrust_all();
         }
+        Ok(())
     }
 
     /// As after a start, each stream is compared with what the archive has.
@@ -337,7 +333,7 @@ impl<'a> Scheduler<'a> {
                 },
             };
             tracked.compare(listed_at);
-            if !tracked.is_busy && tracked.has_work(listed_at) {
+            if !tracked.is_busy && tracked.has_work(&self.context, listed_at) {
                 tracked.is_busy = true;
                 let queue = if tracked.failure.is_some() { &mut self.retry_queue } else { &mut self.queue };
                 queue.push_back(folder.clone());
@@ -437,8 +433,8 @@ impl Drop for Scheduler<'_> {
 }
 
 /// All servers list at the same times, so that the points of streams which feed each other are close together.
-fn next_round(interval: Duration) -> Instant {
-    Instant::now() + interval - Duration::from_nanos(now().rem_euclid(interval.as_nanos() as i64) as u64)
+fn next_round(now: Time, interval: Duration) -> Instant {
+    Instant::now() + interval - Duration::from_nanos(now.rem_euclid(interval.as_nanos() as i64) as u64)
 }
 
 /// Writes a point if the stream has been listed with a fingerprint that the archive lacks, and deletes what has expired.
@@ -448,10 +444,10 @@ async fn step(
     Order { listed, is_full, may_merge, reviews_losses }: Order,
     outcome: &mut Outcome,
 ) -> Result<()> {
-    let (chain, since) = (&mut outcome.chain, now());
+    let (chain, since) = (&mut outcome.chain, context.calendar.now());
     let must_list = !chain.is_loaded
         || listed.is_some() && !chain.is_established()
-        || chain.has_expired()
+        || chain.has_expired(context)
         || reviews_losses && chain.losses.is_any_forgotten(&context.archive, &stream.folder).await?;
     if must_list {
         chain.load(context, stream).await?;
@@ -466,7 +462,7 @@ async fn step(
             written.unwrap_or_else(|error| Written { covered: None, failure: Some(error) });
     }
     // Also after a failure, which may be for want of room. Only a listing rules out a loss that is not recorded.
-    if must_list && chain.has_expired() {
+    if must_list && chain.has_expired(context) {
         failure = failure.or(chain.expire(context, stream).await.err());
     }
     failure.map_or(Ok(()), Err)

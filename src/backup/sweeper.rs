@@ -18,7 +18,7 @@ use super::export::{self, Place};
 use super::marks::{delete, last_name, mark, unmark};
 use super::names::{Folder, PointKind, PointName, Source};
 use super::writer::Context;
-use super::{Error, Result, now};
+use super::{Error, Result};
 use crate::base::clock::Time;
 
 /// After a change. The second finds a stream that no round has seen, and whose first point was under way when it was deleted.
@@ -78,8 +78,8 @@ impl Sweeper {
     }
 
     /// Whether a folder is to be deleted.
-    pub(super) fn has_expired(&self, retention_ns: i64) -> bool {
-        self.expired(now() - retention_ns).next().is_some()
+    pub(super) fn has_expired(&self, context: &Context) -> bool {
+        self.expired(context.calendar.cutoff()).next().is_some()
     }
 
     fn expired(&self, cutoff: Time) -> impl Iterator<Item = &Folder> {
@@ -159,7 +159,7 @@ impl Sweeper {
     }
 
     async fn delete_expired(&mut self, context: &Context, meta_lead: Option<(Place, u64)>) -> Result<()> {
-        let cutoff = now() - context.retention_ns;
+        let cutoff = context.calendar.cutoff();
         let expired = Vec::from_iter(self.expired(cutoff).take(DELETIONS_MAX).cloned());
         let each = async |folder| -> Result<_> {
             // A restored volume may have brought it back for a while, under another meta leader.

@@ -92,7 +92,7 @@ impl Sweeps {
                 let mut sweeper = swept.sweeper.take().unwrap_or_default();
                 self.under_way.spawn_local(async move {
                     let outcome = sweeper.run(&context, &source, &inventory).await;
-                    let has_expired = sweeper.has_expired(context.retention_ns);
+                    let has_expired = sweeper.has_expired(&context);
                     Ended { source, meta_lead, sweeper, has_expired, outcome }
                 });
             }

@@ -18,6 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::archive::Archive;
 use super::base::Base;
+use super::calendar::Calendar;
 use super::confirmation::{SKEW_NS, confirm};
 use super::export::{AnchorQuery, Capture, Metadata, Place, Shards, Task, ask};
 use super::losses::{Losses, unrecorded};
@@ -26,21 +27,25 @@ use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
 use super::proof::{Proof, Watermarker};
 use super::uploads::{Added, CHUNK_BYTES, Uploads};
-use super::{Error, Result, expiry, now};
+use super::{Error, Result, expiry};
 use crate::base::clock::Time;
+use crate::jetstream::api::time::WireTime;
 use crate::storage::shared::{Identity, Item};
-use crate::storage::store::Hold;
+use crate::storage::store::{Hold, Watermark};
 use crate::storage::stream::Live;
 
 /// Objects of all streams that are being filled or uploaded, beside those that one slice of messages completes.
 const BUFFERS_MIN: usize = 2;
 const BUFFERS_MAX: usize = 6;
+/// The log tells of a last point that is dated further ahead.
+const AHEAD_NS_MAX: i64 = 60_000_000_000;
 
 /// What all steps share.
 pub(super) struct Context {
     pub(super) archive: Archive,
     pub(super) shards: Arc<dyn Shards>,
     pub(super) retention_ns: i64,
+    pub(super) calendar: Calendar,
     /// See [`Settings::upload_bytes`](super::Settings::upload_bytes).
     pub(super) upload_bytes: usize,
     /// A step has missed a point or an object, so those of other streams may be gone too.
@@ -118,6 +123,7 @@ impl Context {
             archive,
             shards,
             retention_ns,
+            calendar: Calendar::new(retention_ns),
             upload_bytes,
             is_doubted: false.into(),
             out_of_touch_since: None.into(),
@@ -130,11 +136,16 @@ impl Context {
     /// one before it is gone.
     async fn note_point(&self, folder: &Folder, name: PointName) {
         let former = self.latest.replace(Some((name.time, folder.point(name))));
-        if let Some((_, path)) = former.filter(|(time, _)| *time > now().saturating_sub(self.retention_ns))
+        if let Some((_, path)) = former.filter(|(time, _)| self.is_recent(*time))
             && self.archive.has(&path).await == Ok(false)
         {
             self.is_doubted.set(true);
         }
+    }
+
+    /// Whether no writer can have let anything of that time expire.
+    fn is_recent(&self, time: Time) -> bool {
+        time > self.calendar.now().saturating_sub(self.retention_ns)
     }
 
     pub(super) async fn buffer(&self) -> OwnedSemaphorePermit {
@@ -146,10 +157,10 @@ impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
     pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
         self.is_loaded = false;
-        let listed_at = now();
+        let listed_at = context.calendar.now();
         let mut history = context.archive.history(&stream.folder).await?;
         history.losses.retain(|loss| loss.has_point(&history.points));
-        let names = prevailing(&history.points);
+        let (names, bypassed) = (prevailing(&history.points), Vec::from_iter(unrecorded(&history)));
         let last = names.iter().copied().rfind(|name| !name.kind.is_mark());
         if let Some(base) = self.base.take_if(|base| Some(base.name) != last) {
             context.is_doubted.set(context.is_doubted.get() || !history.points.contains(&base.name));
@@ -160,10 +171,9 @@ impl Chain {
         if self.base.is_none() {
             (self.has_former_key, self.before_loss, self.unreadable) = (false, None, None);
             if let Some(name) = last {
-                self.read_base(context, stream, name).await?;
+                self.read_base(context, stream, name, name.sound_watermark(&history.points)).await?;
             }
         }
-        let bypassed = Vec::from_iter(unrecorded(&history));
         // The history that a restored memory has left may have let any upload expire that was under way.
         let last_lost = bypassed.iter().chain(&history.losses).map(|loss| loss.point_time).max();
         // An object that cannot be looked for must not keep a full backup from replacing it.
@@ -184,7 +194,7 @@ impl Chain {
         for loss in bypassed {
             self.losses.record(&context.archive, stream, loss.point_time, is_memory).await?;
         }
-        self.before_loss = self.before_loss.max(self.losses.latest());
+        self.before_loss = self.before_loss.max(last_lost);
         (self.expires_at, self.is_loaded) = (expiry::next(&names, &history.losses, context.retention_ns), true);
         Ok(())
     }
@@ -212,22 +222,32 @@ impl Chain {
         Ok(())
     }
 
-    async fn read_base(&mut self, context: &Context, stream: &Stream, name: PointName) -> Result<()> {
+    async fn read_base(
+        &mut self,
+        context: &Context,
+        stream: &Stream,
+        name: PointName,
+        watermark: Option<Watermark>,
+    ) -> Result<()> {
         let Stream { folder, identity, shard, place, .. } = stream;
         match context.archive.point(folder, name).await {
             Ok((point, has_present_key)) => {
                 let present = ask(&*context.shards, *shard, |answer| Task::Outline(*place, answer)).await?;
-                self.base = Live::decode(&point.live).map(|live| Base::read(name, point, live, &present));
+                self.base = Live::decode(&point.live).map(|live| Base::read(name, watermark, point, live, &present));
                 self.before_loss = self.base.as_ref().and_then(|base| base.point.before_loss);
                 self.has_former_key = !has_present_key;
             }
             Err(error @ Error::Failed(_)) => return Err(error),
             Err(error) => self.log_rewrite(stream, name, &error),
         }
-        self.unreadable = self.base.is_none().then_some(name);
+        self.unreadable = self.base.is_none().then_some(PointName { watermark, ..name });
         self.may_have_lost = self.base.as_ref().is_none_or(Base::is_doubtful);
         if self.has_former_key && self.logged.insert(name.time) {
             tracing::info!("Backup: {} is written anew, for another key", describe(identity));
+        }
+        if name.time > context.calendar.now().saturating_add(AHEAD_NS_MAX) && self.logged.insert(name.time) {
+            let (stream, time) = (describe(identity), WireTime(Some(name.time)).text());
+            tracing::warn!("Backup: the last point of {stream} is dated {time}; its next points get that date too");
         }
         Ok(())
     }
@@ -249,13 +269,13 @@ impl Chain {
         self.base.as_ref().filter(|base| self.is_loaded && is_current(base)).and_then(Base::fingerprint)
     }
 
-    pub(super) fn has_expired(&self) -> bool {
-        !self.may_have_lost && self.expires_at.is_some_and(|at| at <= now())
+    pub(super) fn has_expired(&self, context: &Context) -> bool {
+        !self.may_have_lost && self.expires_at.is_some_and(|at| at <= context.calendar.expiry_time())
     }
 
     /// Deletes what has expired. If the last point turns out to be damaged, the stream needs another.
     pub(super) async fn expire(&mut self, context: &Context, Stream { folder, .. }: &Stream) -> Result<()> {
-        let outcome = expiry::run(&context.archive, folder, self.losses.recorded(), context.retention_ns).await?;
+        let outcome = expiry::run(context, folder, self.losses.recorded()).await?;
         self.expires_at = outcome.next;
         if let Some(base) = &mut self.base {
             base.is_whole &= !outcome.damaged.contains(&base.name);
@@ -321,14 +341,15 @@ impl Chain {
         let last = self.base.as_ref().map(|base| base.name).or(self.unreadable);
         let Draft { capture, time, kept, has_lost } = self.draft(context, stream, may_merge).await?;
         self.may_have_lost = has_lost;
-        let proposal = self.watermarker.propose(&capture);
+        let proposal = self.watermarker.propose(&capture, time);
         let Capture { metadata, state, live, hold, is_memory, .. } = capture;
         let Metadata { description, fingerprint, items_fingerprint, holder, .. } = metadata;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
         let own = own.map(|base| base.name);
         let confirmed_at = confirm(context, stream, own.is_some()).await?;
-        // If its machine has been restored with its memory during this step, the point would hide those that were lost.
-        if now() - since > SKEW_NS && last_name(archive, folder).await? != self.newest {
+        // If its machine has been restored with its memory since the calendar was read, this rank would hide the points that were lost.
+        let is_late = confirmed_at.is_some_and(|at| at.saturating_sub(since) > SKEW_NS);
+        if is_late && last_name(archive, folder).await? != self.newest {
             return Err(Error::Gone);
         }
         let rank = confirmed_at.map_or(0, |time| time + self.skew());
@@ -417,7 +438,7 @@ impl Chain {
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
         if name.kind == PointKind::Complete {
             // If this server was held up for the retention, the next writer may have let any of them expire.
-            let is_recent = || name.time > now().saturating_sub(context.retention_ns);
+            let is_recent = || context.is_recent(name.time);
             let parent = self.base.as_ref().map(|base| folder.point(base.name));
             let missing =
                 archive.find_missing(point.samples(folder).into_iter().chain(parent.clone()).collect()).await?;
@@ -483,7 +504,7 @@ impl Chain {
             (&*context.shards, stream, self.rewrite_from());
         let capture = async |after, anchor| -> Result<_> {
             let capture = ask(shards, shard, |answer| Task::Capture { place, term, after, anchor, answer }).await?;
-            Ok((capture, now()))
+            Ok((capture, context.calendar.now()))
         };
         let unreadable = self.unreadable.take();
         let mut has_lost = unreadable.is_some_and(|name| name.watermark.is_none());

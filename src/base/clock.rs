@@ -256,6 +256,12 @@ impl Clock {
         self.uncertainty_ns
     }
 
+    /// By how much the calendar that counts is ahead of the monotonic clock.
+    #[must_use]
+    pub(crate) fn offset(&self) -> i64 {
+        self.steered_offset.unwrap_or(self.local_offset)
+    }
+
     /// By how much the machine's calendar was ahead of the monotonic clock at the last reading.
     #[must_use]
     pub(crate) fn local_offset(&self) -> i64 {

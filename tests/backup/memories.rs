@@ -1,15 +1,14 @@
 //! Machines that are restored with their memory. What one has done after its snapshot is done by a copy, while it stands still.
 
 use std::fs;
+use std::path::Path;
 
 use serde_json::{Value, json};
 
 use super::losses::await_streams_with_losses;
 use super::{Archive, BRIEFLY, Origin, SYSTEM, back_up, bucket};
 use crate::support::cluster::{ELECTION, Snapshot};
-use crate::support::config::Config;
 use crate::support::fake_clock::FakeClock;
-use crate::support::js_api::JsApi;
 use crate::support::{TIMEOUT, wait_until};
 
 /// Stops `origin`, and starts a copy of it.
@@ -88,20 +87,52 @@ fn a_loss_can_be_forgotten_before_its_server_has_noticed_it() {
 
 #[test]
 fn a_loss_is_reported_when_the_clock_is_set_though_nothing_changes() {
-    let (archive, clock) = (Archive::directory(), FakeClock::behind_by(3600));
-    let config = Config::new(&Origin::text(&archive, "interval: 100ms"));
-    let server = clock.attach(config.server()).shards(2).monitor().start();
-    let mut origin = Origin { api: JsApi::new(server.requester()), server, config };
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(-3600));
+    let mut origin = Origin::start_by(&clock, &archive, "interval: 100ms");
     origin.create("S", &json!({}));
     origin.create("OTHER", &json!({}));
     origin.fill("S", 1, 10);
     back_up(&origin.server);
     let (whole, time) = lose_two_messages(&archive, &origin);
     origin.server.signal(libc::SIGCONT);
-    clock.set_behind_by(0);
+    clock.set_ahead_by(0);
     origin.server.await_stderr("all streams are compared with the archive");
     await_streams_with_losses(&origin.server, 1);
     assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
+}
+
+/// A copy begins a series of watermarks, where the machine itself would have gone on in that of its `last` point.
+fn continue_series(last: &Path, lost: &Path) {
+    let [last, name] = [last, lost].map(|path| path.file_name().and_then(|it| it.to_str()).expect("a name"));
+    let [watermark, own] = [last, name].map(|name| name.split('_').nth(1).expect("a watermark"));
+    let (series, number) = watermark.split_once('-').expect("two parts");
+    let next = number.parse::<u64>().expect("a number") + (1 << 24);
+    fs::rename(lost, lost.with_file_name(name.replace(own, &format!("{series}-{next}")))).expect("it is there");
+}
+
+#[test]
+fn new_points_do_not_hide_a_loss_while_the_clock_is_behind() {
+    for new_points in [1, 3] {
+        let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(-3600));
+        let mut origin = Origin::start_by(&clock, &archive, "");
+        // No message is left that both histories have.
+        origin.create("S", &json!({"max_msgs": 1}));
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        let last = archive.objects("points").pop().unwrap();
+        let (whole, time) = lose_two_messages(&archive, &origin);
+        continue_series(&last, &archive.objects("points").pop().unwrap());
+        origin.server.signal(libc::SIGCONT);
+        for _ in 0..new_points {
+            origin.fill("S", 3, 10);
+            back_up(&origin.server);
+        }
+        clock.set_ahead_by(0);
+        back_up(&origin.server);
+        assert_eq!(archive.times_before_losses("S")[0], time);
+        assert_eq!(archive.restored(&format!("--at {}", time.as_str().unwrap())).contents("S"), whole);
+        assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+    }
 }
 
 #[test]

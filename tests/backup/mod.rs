@@ -2,6 +2,7 @@
 
 mod bucket;
 mod channels;
+mod clocks;
 mod cluster;
 mod expiry;
 mod faults;
@@ -23,6 +24,7 @@ use tempfile::TempDir;
 use crate::operation::metrics::Metrics;
 use crate::support::cluster::{ELECTION, Snapshot};
 use crate::support::config::Config;
+use crate::support::fake_clock::FakeClock;
 use crate::support::js_api::JsApi;
 use crate::support::{Finished, Server, TIMEOUT, run, run_within, skip_on_peer, wait_until};
 
@@ -149,6 +151,12 @@ impl Origin {
     fn start_with(text: &str) -> Self {
         let config = Config::new(text);
         let server = config.server().shards(2).monitor().start();
+        Self { api: JsApi::new(server.requester()), server, config }
+    }
+
+    fn start_by(clock: &FakeClock, archive: &Archive, keys: &str) -> Self {
+        let config = Config::new(&Self::text(archive, keys));
+        let server = clock.attach(config.server()).shards(2).monitor().start();
         Self { api: JsApi::new(server.requester()), server, config }
     }
 

@@ -11,16 +11,16 @@ use super::server::ServerBuilder;
 pub(crate) struct FakeClock(TempDir);
 
 impl FakeClock {
-    pub(crate) fn behind_by(seconds: u64) -> Self {
+    pub(crate) fn ahead_by(seconds: i64) -> Self {
         let clock = Self(TempDir::new().expect("a temporary folder"));
-        clock.set_behind_by(seconds);
+        clock.set_ahead_by(seconds);
         clock
     }
 
-    pub(crate) fn set_behind_by(&self, seconds: u64) {
+    pub(crate) fn set_ahead_by(&self, seconds: i64) {
         // The server reads the file at any moment.
         let draft = self.0.path().join("draft");
-        fs::write(&draft, format!("-{seconds}\n")).expect("the folder can be written");
+        fs::write(&draft, format!("{seconds:+}\n")).expect("the folder can be written");
         fs::rename(draft, self.0.path().join("offset")).expect("the folder can be written");
     }
 

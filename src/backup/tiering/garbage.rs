@@ -12,7 +12,7 @@ use crate::backup::archive::{ATTEMPT_TIMEOUT, Archive};
 use crate::backup::export::{Place, Task, ask};
 use crate::backup::names::{Folder, PointKind, PointName};
 use crate::backup::writer::Context;
-use crate::backup::{Error, Result, now, object};
+use crate::backup::{Error, Result, object};
 use crate::storage::log::format::varint::{Reader, put};
 
 /// How often within a retention.
@@ -25,7 +25,7 @@ pub(super) fn round_ns(context: &Context) -> i64 {
 /// Returns whether somebody else was about to delete what is needed. Outside of the `own` folder of the stream it does no more
 /// than to cancel that.
 pub(super) async fn collect(context: &Context, (shard, place): (usize, Place), own: Option<&Folder>) -> Result<bool> {
-    let &Context { ref archive, ref shards, retention_ns, .. } = context;
+    let Context { archive, shards, calendar, .. } = context;
     let objects = ask(&**shards, shard, |answer| Task::Tier(TierTask::Objects(place, answer))).await?;
     let (vault, mut has_objected, mut marked) = (Vault::of(&objects.folder)?, false, HashSet::new());
     // An object of a later revision may be on its way.
@@ -42,7 +42,7 @@ pub(super) async fn collect(context: &Context, (shard, place): (usize, Place), o
     let may_delete = objects.names.is_subset(&stored) && is_own;
     for mark in &marks {
         match names_in(archive, &vault, *mark).await?.filter(|names| names.iter().all(is_garbage)) {
-            Some(names) if mark.time > now() - retention_ns || !may_delete => {
+            Some(names) if mark.time > calendar.cutoff() || !may_delete => {
                 marked.extend(names);
                 continue;
             }
@@ -61,7 +61,7 @@ pub(super) async fn collect(context: &Context, (shard, place): (usize, Place), o
         }
     }
     if !content.is_empty() && is_own {
-        let time = now();
+        let time = calendar.now();
         let path = vault.folder.point(PointName::new(time, time, PointKind::Complete));
         archive.put_sealed(&path, object::seal(&path, &content, Some(&vault.key))?).await?;
     }

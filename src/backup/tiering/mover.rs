@@ -155,6 +155,7 @@ pub(in crate::backup) async fn run(context: Context, shared: &Shared, policies: 
 impl Mover<'_> {
     async fn survey(&mut self) -> Result<()> {
         let (shards, begun) = (&*self.context.shards, Instant::now());
+        self.context.calendar.read(shards).await?;
         let mut sources = ask(shards, 0, |answer| Task::Sources(self.sweeps.version(), answer)).await?;
         sources.iter_mut().for_each(|state| state.source = state.source.of_tiers());
         let (mut all, mut here) = (Vec::new(), Vec::new());

@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 
 use super::{Access, NotFound, Store};
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Time};
 use crate::storage::log::{Pending, SpaceClass, StreamId, Urgency};
 
 /// The key among the values of a replica, and the one by which the set is found. Its other keys are the numbers of streams.
 pub(super) const KEY: &[u8] = b"watermarks";
 /// An archive that has missed more series of a stream than these can no longer be told from one with lost changes.
 const SERIES_MAX: usize = 16;
+const NONCE_BITS: u32 = 24;
 
 /// Stands for all changes of a stream up to one moment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
@@ -23,6 +24,8 @@ pub(crate) struct Watermark {
     /// higher number in a series that it had before.
     #[prost(fixed64, tag = 1)]
     pub(crate) series: u64,
+    /// A count, followed by a nonce. A machine that is restored with its memory goes on in its series, and only the nonce tells its next
+    /// watermark from the one that it has lost.
     #[prost(uint64, tag = 2)]
     pub(crate) number: u64,
 }
@@ -47,9 +50,20 @@ pub(super) struct Damage {
     pub(super) has_gap: bool,
 }
 
+impl Watermark {
+    /// Its nonce is taken from the time, since a restored memory repeats its random numbers.
+    pub(crate) fn next(self, time: Time) -> Self {
+        Self { number: ((self.count() + 1) << NONCE_BITS) | time.rem_euclid(1 << NONCE_BITS) as u64, ..self }
+    }
+
+    pub(crate) fn count(self) -> u64 {
+        self.number >> NONCE_BITS
+    }
+}
+
 impl Watermarks {
-    pub(crate) fn covers(&self, Watermark { series, number }: Watermark) -> bool {
-        self.all.iter().any(|it| it.series == series && it.number >= number)
+    pub(crate) fn covers(&self, other: Watermark) -> bool {
+        self.all.iter().any(|it| *it == other || it.series == other.series && it.count() > other.count())
     }
 
     fn set(&mut self, watermark: Watermark, base_series: Option<u64>) {
@@ -166,8 +180,8 @@ fn key_in_set(of: StreamId) -> [u8; 8] {
 mod tests {
     use super::*;
 
-    fn at(series: u64, number: u64) -> Watermark {
-        Watermark { series, number }
+    fn at(series: u64, count: u64) -> Watermark {
+        Watermark { series, number: count << NONCE_BITS }
     }
 
     fn with(watermarks: impl IntoIterator<Item = Watermark>, base_series: Option<u64>) -> Watermarks {
@@ -180,6 +194,13 @@ mod tests {
     fn a_later_point_of_another_series_covers_nothing() {
         let all = with([at(1, 10), at(1, 20), at(2, 40)], None);
         assert_eq!([at(1, 10), at(1, 20), at(1, 30), at(3, 1)].map(|it| all.covers(it)), [true, true, false, false]);
+    }
+
+    #[test]
+    fn of_two_successors_neither_covers_the_other() {
+        let [earlier, later] = [100, 200].map(|time| at(1, 10).next(time));
+        assert!(!with([earlier], None).covers(later) && !with([later], None).covers(earlier));
+        assert!(with([later], None).covers(at(1, 10)));
     }
 
     #[test]

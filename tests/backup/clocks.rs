@@ -1,0 +1,68 @@
+//! Clocks that are wrong, and are set while their servers run.
+
+use serde_json::json;
+
+use super::{Archive, Origin, back_up};
+use crate::support::cluster::Cluster;
+use crate::support::fake_clock::FakeClock;
+use crate::support::{TIMEOUT, wait_until};
+
+const MONTH: i64 = 30 * 86_400;
+
+#[test]
+fn a_clock_that_is_set_by_more_than_the_retention_lets_nothing_expire() {
+    for offset in [MONTH, -MONTH, 1500 * MONTH] {
+        let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(0));
+        let mut origin = Origin::start_by(&clock, &archive, "");
+        for stream in ["S", "DELETED"] {
+            origin.create(stream, &json!({}));
+            origin.fill(stream, 2, 10);
+        }
+        back_up(&origin.server);
+        origin.api.expect("STREAM.PURGE.S", &json!({}));
+        origin.api.expect("STREAM.DELETE.DELETED", &json!({}));
+        back_up(&origin.server);
+        let objects = archive.objects("data");
+        for offset in [offset, 0] {
+            clock.set_ahead_by(offset);
+            origin.fill("S", 1, 10);
+            back_up(&origin.server);
+        }
+        assert!(objects.len() == 2 && objects.iter().all(|path| path.exists()));
+        assert_eq!(archive.restored("--stream S").contents("S"), origin.contents("S"));
+        assert!(origin.server.stderr().contains("its next points get that date too"));
+    }
+}
+
+#[test]
+fn points_expire_again_a_retention_after_the_clock_was_set_forward() {
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(-MONTH));
+    let mut origin = Origin::start_by(&clock, &archive, "interval: 100ms, retention: 1s");
+    origin.create("S", &json!({}));
+    for offset in [-MONTH, 0, 0] {
+        clock.set_ahead_by(offset);
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+    }
+    wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
+}
+
+#[test]
+fn one_wrong_clock_in_a_cluster_dates_no_point() {
+    let (archive, clocks) = (Archive::directory(), [0; 3].map(FakeClock::ahead_by));
+    let cluster = Cluster::start_with(&[1; 3], |number, settings| {
+        settings.top += &archive.block("");
+        settings.builder = clocks[number].attach(settings.builder.clone());
+    });
+    let mut caller = cluster.caller(0);
+    caller.expect("STREAM.CREATE.S", &json!({"name": "S", "num_replicas": 3}));
+    let leader = cluster.await_leader("S");
+    clocks[leader].set_ahead_by(MONTH);
+    caller.store("S", "the first");
+    cluster[leader].await_stderr("goes by the clocks of the other servers");
+    back_up(&cluster[0]);
+    let entry = archive.entry("S");
+    let time = entry["time"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
+    assert!(entry["messages"] == 1 && time <= jiff::Timestamp::now() + TIMEOUT, "{entry}");
+    assert_eq!(entry["before_losses"], json!([]));
+}
