@@ -5,16 +5,17 @@
 //! as old as they seem. So expiry goes on by the former clock for a retention.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::rc::Rc;
 
 use super::Result;
 use super::confirmation::SKEW_NS;
 use super::export::{Shards, Task, ask};
 use crate::base::clock::{Clock, Tick, Time};
 
+#[derive(Default)]
 pub(super) struct Calendar {
     retention_ns: i64,
-    offsets: RefCell<Offsets>,
+    offsets: Rc<RefCell<Offsets>>,
 }
 
 /// By how much calendars are ahead of the monotonic clock.
@@ -22,13 +23,14 @@ pub(super) struct Calendar {
 struct Offsets {
     /// `None` before the first reading.
     present: Option<i64>,
-    /// Those that expiry may have to go by, and until when. Both ascend.
-    former: VecDeque<(i64, Tick)>,
+    /// Those that expiry may have to go by, and when they were replaced. Both ascend.
+    former: Vec<(i64, Tick)>,
 }
 
 impl Calendar {
-    pub(super) fn new(retention_ns: i64) -> Self {
-        Self { retention_ns, offsets: RefCell::default() }
+    /// Shares the former clocks with this one, so that they outlast a reload.
+    pub(super) fn with_retention(&self, retention_ns: i64) -> Self {
+        Self { retention_ns, offsets: self.offsets.clone() }
     }
 
     /// Returns by how much the clock was set since the last reading, if it was.
@@ -45,7 +47,7 @@ impl Calendar {
 
     /// What is due until then has expired.
     pub(super) fn expiry_time(&self) -> Time {
-        time_by(self.offsets.borrow().least(Tick::now()))
+        time_by(self.offsets.borrow().least(Tick::now(), self.retention_ns))
     }
 
     /// What was replaced or deleted until then has been kept for the retention.
@@ -57,13 +59,14 @@ impl Calendar {
 impl Offsets {
     fn set(&mut self, now: Tick, offset: i64, retention_ns: i64) -> Option<i64> {
         let before = self.present.replace(offset).filter(|before| offset.saturating_sub(*before).abs() > SKEW_NS)?;
-        self.former.retain(|(former, until)| *former < before && now < *until);
-        self.former.push_back((before, now + retention_ns));
+        self.former.retain(|(former, replaced_at)| *former < before && now - *replaced_at < retention_ns);
+        self.former.push((before, now));
         Some(offset.saturating_sub(before))
     }
 
-    fn least(&self, now: Tick) -> Option<i64> {
-        let former = self.former.get(self.former.partition_point(|(_, until)| *until <= now));
+    fn least(&self, now: Tick, retention_ns: i64) -> Option<i64> {
+        let former =
+            self.former.get(self.former.partition_point(|(_, replaced_at)| now - *replaced_at >= retention_ns));
         former.map(|(offset, _)| *offset).into_iter().chain(self.present).min()
     }
 }
@@ -87,7 +90,7 @@ mod tests {
         let mut set = |at, offset| offsets.set(Tick::new(at), offset * SECOND, 100).map(|step| step / SECOND);
         let steps = [set(0, 49), set(5, 50), set(10, 30), set(20, 60), set(30, 90)];
         assert_eq!(steps, [None, None, Some(-20), Some(30), Some(30)]);
-        let least = [30, 119, 120, 130].map(|at| offsets.least(Tick::new(at)).unwrap() / SECOND);
+        let least = [30, 119, 120, 130].map(|at| offsets.least(Tick::new(at), 100).unwrap() / SECOND);
         assert_eq!(least, [30, 30, 60, 90]);
     }
 }

@@ -20,8 +20,6 @@ const TIERS: &str = "tiers-";
 const TIME_MAX: Time = Time::MAX / 2 - 1;
 /// A later time of a clock counts as this one, which leaves room for successors.
 const CLOCK_MAX: Time = TIME_MAX - TIME_MAX / 64;
-/// See [`PointName::after`].
-const GAP_NS_MAX: i64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Protocol {
@@ -207,13 +205,10 @@ impl PointName {
         Self { time, rank, parent: 0, kind, watermark: None, oldest: 0, known_until: None }
     }
 
-    /// One without a parent that follows `last`, whatever the clock of its writer has said. If that is behind, it still decides on the
-    /// gap, so that both histories of a restored memory do not get the same times.
+    /// One without a parent that follows `last`, whatever the clock of its writer has said.
     pub(super) fn after(last: Option<Self>, time: Time, rank: Time, kind: PointKind) -> Self {
         let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + 1));
-        let gap = time.rem_euclid(GAP_NS_MAX);
-        let time = Some(time.min(CLOCK_MAX)).filter(|time| *time >= time_min).unwrap_or(time_min + gap);
-        Self::new(time, rank.min(CLOCK_MAX).max(rank_min), kind)
+        Self::new(time.min(CLOCK_MAX).max(time_min), rank.min(CLOCK_MAX).max(rank_min), kind)
     }
 
     /// Its watermark, unless another of `all` points has come as far in that series. Then a restored memory has gone on in it twice, and
@@ -362,7 +357,6 @@ mod tests {
             assert_eq!(PointName::parse(folder.point(name).rsplit('/').next().unwrap()), Some(name));
             assert!(last.replace(name).is_none_or(|last| last.time < name.time && last.rank < name.rank));
         }
-        assert_ne!(PointName::after(last, 40, 0, Complete), PointName::after(last, 50, 0, Complete));
     }
 
     #[test]

@@ -446,7 +446,7 @@ async fn step(
 ) -> Result<()> {
     let (chain, since) = (&mut outcome.chain, context.calendar.now());
     let must_list = !chain.is_loaded
-        || listed.is_some() && !chain.is_established()
+        || listed.is_some() && !chain.is_established(context)
         || chain.has_expired(context)
         || reviews_losses && chain.losses.is_any_forgotten(&context.archive, &stream.folder).await?;
     if must_list {

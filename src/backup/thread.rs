@@ -10,6 +10,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::LocalSet;
 
 use super::archive::{Archive, Traffic};
+use super::calendar::Calendar;
 use super::export::{Shards, Task};
 use super::scheduler::{RETRY_INTERVAL, Scheduler};
 use super::tiering::{self, TierTask};
@@ -224,6 +225,7 @@ impl std::fmt::Debug for Archiver {
 }
 
 async fn run(shards: Arc<dyn Shards>, shared: Arc<Shared>, mut settings: watch::Receiver<Settings>) {
+    let calendar = Calendar::default();
     loop {
         let Settings { options, keys, policies, upload_bytes } = settings.borrow_and_update().clone();
         let (interval, retention) = (options.interval, options.retention);
@@ -243,7 +245,7 @@ async fn run(shards: Arc<dyn Shards>, shared: Arc<Shared>, mut settings: watch::
                 shared.duty.rest(&*shards);
                 let _ = tokio::time::timeout(RETRY_INTERVAL.min(interval), shared.requested.notified()).await;
             };
-            let context = Context::new(archive, shards.clone(), retention.as_nanos() as i64, upload_bytes);
+            let context = Context::new(archive, shards.clone(), &calendar, retention.as_nanos() as i64, upload_bytes);
             match shared.duty {
                 Duty::Backup => Scheduler::new(context, &shared).run(interval).await,
                 Duty::Tiering => tiering::run(context, &shared, policies, interval).await,

@@ -118,12 +118,18 @@ struct Draft {
 }
 
 impl Context {
-    pub(super) fn new(archive: Archive, shards: Arc<dyn Shards>, retention_ns: i64, upload_bytes: usize) -> Self {
+    pub(super) fn new(
+        archive: Archive,
+        shards: Arc<dyn Shards>,
+        calendar: &Calendar,
+        retention_ns: i64,
+        upload_bytes: usize,
+    ) -> Self {
         Self {
             archive,
             shards,
             retention_ns,
-            calendar: Calendar::new(retention_ns),
+            calendar: calendar.with_retention(retention_ns),
             upload_bytes,
             is_doubted: false.into(),
             out_of_touch_since: None.into(),
@@ -199,11 +205,12 @@ impl Chain {
         Ok(())
     }
 
-    /// Whether its next point needs no listing. That holds only behind a complete, confirmed point of its own: such a point keeps its
-    /// objects, outranks former writers, and tells to the nanosecond which later ones were [bypassed](super::names::bypassed).
-    pub(super) fn is_established(&self) -> bool {
-        let is_final = |base: &Base| base.name.kind == PointKind::Complete && !base.point.is_unconfirmed;
-        self.has_taken_over && self.base.as_ref().is_some_and(is_final)
+    /// Whether its next point needs no listing. That holds only behind a complete, confirmed point of its own that is not dated ahead.
+    /// Such a point keeps its objects and outranks former writers, and its time shows the ones that were [bypassed](super::names::bypassed).
+    pub(super) fn is_established(&self, context: &Context) -> bool {
+        let is_final = |base: &&Base| base.name.kind == PointKind::Complete && !base.point.is_unconfirmed;
+        self.has_taken_over
+            && self.base.as_ref().filter(is_final).is_some_and(|base| base.name.time <= context.calendar.now())
     }
 
     /// How far the clock of the writer before may be ahead.

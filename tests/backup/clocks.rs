@@ -13,7 +13,7 @@ const MONTH: i64 = 30 * 86_400;
 fn a_clock_that_is_set_by_more_than_the_retention_lets_nothing_expire() {
     for offset in [MONTH, -MONTH, 1500 * MONTH] {
         let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(0));
-        let mut origin = Origin::start_by(&clock, &archive, "");
+        let mut origin = Origin::start_by(&clock, &archive, "retention: 102h");
         for stream in ["S", "DELETED"] {
             origin.create(stream, &json!({}));
             origin.fill(stream, 2, 10);
@@ -26,6 +26,10 @@ fn a_clock_that_is_set_by_more_than_the_retention_lets_nothing_expire() {
         for offset in [offset, 0] {
             clock.set_ahead_by(offset);
             origin.fill("S", 1, 10);
+            back_up(&origin.server);
+            origin
+                .config
+                .reload(&origin.server, &Origin::text(&archive, &format!("retention: {}h", 100 + offset.signum())));
             back_up(&origin.server);
         }
         assert!(objects.len() == 2 && objects.iter().all(|path| path.exists()));

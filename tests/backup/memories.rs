@@ -136,6 +136,24 @@ fn new_points_do_not_hide_a_loss_while_the_clock_is_behind() {
 }
 
 #[test]
+fn a_loss_is_reported_while_the_points_are_dated_ahead() {
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(3600));
+    let mut origin = Origin::start_by(&clock, &archive, "");
+    origin.create("S", &json!({}));
+    back_up(&origin.server);
+    clock.set_ahead_by(0);
+    origin.restart();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    let (_, time) = lose_two_messages(&archive, &origin);
+    origin.server.signal(libc::SIGCONT);
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    await_streams_with_losses(&origin.server, 1);
+    assert_eq!(archive.entry("S")["before_losses"], json!([time]));
+}
+
+#[test]
 fn the_first_point_after_a_start_is_compared_with_what_has_been_written_since() {
     let (archive, mut origin) = Origin::backed_up(1, 10);
     origin.restart();
