@@ -112,7 +112,7 @@ impl Base {
         Ok(follows)
     }
 
-    /// If the last message that both have is the same, all before it are.
+    /// If the last message that both have is the same, all before it are. Its time tells that, unless it was dated ahead.
     async fn compare(&self, context: &Context, folder: &Folder, captured: &Capture) -> Result<bool> {
         if !captured.live.may_follow(&self.live) {
             return Ok(false);
@@ -122,6 +122,9 @@ impl Base {
             return Ok(!matches!(captured.anchor, Ok(Some(anchor)) if Some(anchor.time) > self.point.last_time));
         }
         let Some(Stamp { seq, time }) = captured.anchor.clone()? else { return Ok(true) };
+        if self.is_doubtful() && self.point.is_dated_ahead {
+            return Ok(false);
+        }
         if seq == self.live.last() && Some(time) == self.point.last_time {
             return Ok(true);
         }

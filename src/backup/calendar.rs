@@ -35,7 +35,7 @@ impl Calendar {
 
     /// Returns by how much the clock was set since the last reading, if it was.
     pub(super) async fn read(&self, shards: &dyn Shards) -> Result<Option<i64>> {
-        let (of_shard, local) = (ask(shards, 0, Task::Calendar).await?, local_offset());
+        let (of_shard, local) = (ask(shards, 0, Task::Clock).await?.offset(), local_offset());
         // Where they agree, the machine's is the more exact.
         let offset = if of_shard.saturating_sub(local).abs() > SKEW_NS { of_shard } else { local };
         Ok(self.offsets.borrow_mut().set(Tick::now(), offset, self.retention_ns))

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, oneshot};
 use super::names::{Protocol, Source};
 use super::tiering::TierTask;
 use super::{Error, Result};
-use crate::base::clock::Time;
+use crate::base::clock::{Clock, Time};
 use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
 use crate::storage::log::{Message, StreamId};
 use crate::storage::shared::{AssignmentVerdict, ClusterView, Deletion, Description, Identity, Item, Tie};
@@ -40,8 +40,7 @@ pub(crate) type Answer<T> = oneshot::Sender<Result<T>>;
 pub(crate) enum Task {
     /// For the first shard, with the version of [`Existing::Listed`] that is known.
     Sources(Option<Version>, Answer<Vec<SourceState>>),
-    /// The [offset](crate::base::clock::Clock::offset) of the shard's clock.
-    Calendar(Answer<i64>),
+    Clock(Answer<Clock>),
     /// Those that a meta group on the shard has recorded, or else its stores.
     Deletions(Option<Place>, Answer<Vec<Deletion>>),
     /// Has it notified once, when a replica of the shard loses its leader. Its stream may be served here next.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
 
 use super::archive::{Archive, History};
@@ -12,7 +13,7 @@ use super::export::{Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::writer::Context;
 use super::{Error, Result, losses};
-use crate::base::clock::{Time, calendar};
+use crate::base::clock::{Clock, Time, calendar};
 
 /// Counts of folders.
 #[derive(Default)]
@@ -62,11 +63,11 @@ pub(super) async fn mark(
 ) -> Result<PointName> {
     let archive = &context.archive;
     let time = context.calendar.now();
-    let rank = confirm(context, meta_lead).await?.unwrap_or(time);
+    let rank = confirm(context, meta_lead).await?;
     if let Some(mark) = last.filter(|name| name.kind == kind) {
         return Ok(mark);
     }
-    let mark = PointName::after(last, time, rank + 2 * SKEW_NS, kind);
+    let mark = PointName::after(last, time, rank, 2 * SKEW_NS, kind);
     archive.create_folder(folder).await?;
     archive.put_sealed(&folder.flag(), []).await?;
     archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
@@ -87,16 +88,21 @@ pub(super) async fn unmark(
         }
         confirm(context, meta_lead).await?;
         // Its rank overrules no point, but a mark that is just being forgotten.
-        let back = PointName::after(last, context.calendar.now(), mark.rank, PointKind::Back);
+        let back = PointName::after(last, context.calendar.now(), mark.rank, 0, PointKind::Back);
         archive.put_sealed(&folder.point(back), []).await?;
     }
     archive.delete(&[folder.flag()]).await
 }
 
-/// Returns the time of the confirmation, in a cluster. A meta leader that has been replaced does not know the latest streams.
-async fn confirm(context: &Context, meta_lead: Option<(Place, u64)>) -> Result<Option<Time>> {
-    let Some((place, term)) = meta_lead else { return Ok(None) };
-    ask(&*context.shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await.map(Some)
+/// Returns the time of the confirmation. A meta leader that has been replaced does not know the latest streams. Without a cluster any
+/// shard may have confirmed the last point, and their times do not go back with the clock.
+async fn confirm(context: &Context, meta_lead: Option<(Place, u64)>) -> Result<Time> {
+    let shards = &*context.shards;
+    if let Some((place, term)) = meta_lead {
+        return ask(shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await;
+    }
+    let clocks = try_join_all((0..shards.count()).map(|shard| ask(shards, shard, Task::Clock))).await?;
+    Ok(clocks.iter().map(Clock::time).max().expect("a server has shards"))
 }
 
 /// No point is ever without its objects, and the mark goes last.

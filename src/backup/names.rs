@@ -20,6 +20,8 @@ const TIERS: &str = "tiers-";
 const TIME_MAX: Time = Time::MAX / 2 - 1;
 /// A later time of a clock counts as this one, which leaves room for successors.
 const CLOCK_MAX: Time = TIME_MAX - TIME_MAX / 64;
+/// See [`PointName::after`].
+const MARGIN_PARTS: i64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Protocol {
@@ -205,10 +207,12 @@ impl PointName {
         Self { time, rank, parent: 0, kind, watermark: None, oldest: 0, known_until: None }
     }
 
-    /// One without a parent that follows `last`, whatever the clock of its writer has said.
-    pub(super) fn after(last: Option<Self>, time: Time, rank: Time, kind: PointKind) -> Self {
-        let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + 1));
-        Self::new(time.min(CLOCK_MAX).max(time_min), rank.min(CLOCK_MAX).max(rank_min), kind)
+    /// One without a parent that follows `last`, whatever the clock of its writer has said. Its rank is raised by `margin_ns`.
+    pub(super) fn after(last: Option<Self>, time: Time, rank: Time, margin_ns: i64, kind: PointKind) -> Self {
+        // Ranks that are ahead of the clock grow by one for each point, so a small part of the margin outranks a former writer there.
+        let lead = 1 + margin_ns / MARGIN_PARTS;
+        let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + lead));
+        Self::new(time.min(CLOCK_MAX).max(time_min), (rank.min(CLOCK_MAX) + margin_ns).max(rank_min), kind)
     }
 
     /// Its watermark, unless another of `all` points has come as far in that series. Then a restored memory has gone on in it twice, and
@@ -353,10 +357,18 @@ mod tests {
         let folder = Folder::new(&Source::new(Protocol::JetStream, &[1; 8]), "A", "S", 1);
         let mut last = None;
         for time in [20, 10, Time::MAX, Time::MAX, 30] {
-            let name = PointName::after(last, time, time, Complete);
+            let name = PointName::after(last, time, time, 0, Complete);
             assert_eq!(PointName::parse(folder.point(name).rsplit('/').next().unwrap()), Some(name));
             assert!(last.replace(name).is_none_or(|last| last.time < name.time && last.rank < name.rank));
         }
+    }
+
+    #[test]
+    fn a_margin_outranks_a_former_writer_also_behind_a_rank_that_is_ahead() {
+        let last = Some(PointName::new(1 << 60, 1 << 60, Complete));
+        let [former, next, mark] =
+            [0, 2_000_000, 4_000_000].map(|margin| PointName::after(last, 10, 10, margin, Complete).rank);
+        assert!(former + 1000 < next && next + 1000 < mark);
     }
 
     #[test]

@@ -75,6 +75,9 @@ pub(crate) struct Point {
     /// See [`Listed::items_fingerprint`](super::export::Listed::items_fingerprint).
     #[prost(fixed64, tag = 22)]
     pub(super) items_fingerprint: u64,
+    /// Its last message was dated ahead, so any new one would get the same time.
+    #[prost(bool, tag = 23)]
+    pub(super) is_dated_ahead: bool,
 }
 
 /// One in the folder `data`.

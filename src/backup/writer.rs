@@ -359,8 +359,7 @@ impl Chain {
         if is_late && last_name(archive, folder).await? != self.newest {
             return Err(Error::Gone);
         }
-        let rank = confirmed_at.map_or(0, |time| time + self.skew());
-        let mut name = PointName::after(self.newest, time, rank, PointKind::Partial);
+        let mut name = PointName::after(self.newest, time, confirmed_at.unwrap_or(0), self.skew(), PointKind::Partial);
         name.watermark = Some(proposal.watermark);
         if let Some(parent) = own.filter(|_| confirmed_at.is_none()) {
             if self.archived_fingerprint() == Some(fingerprint) {
@@ -395,6 +394,7 @@ impl Chain {
             is_unconfirmed: confirmed_at.is_none(),
             is_memory,
             items_fingerprint,
+            is_dated_ahead: state.last_time > Some(context.calendar.now().saturating_add(SKEW_NS)),
         };
         // A partial point is replaced by its child.
         let mut partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);

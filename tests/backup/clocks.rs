@@ -1,7 +1,10 @@
 //! Clocks that are wrong, and are set while their servers run.
 
+use std::fs;
+
 use serde_json::json;
 
+use super::losses::await_streams_with_losses;
 use super::{Archive, Origin, back_up};
 use crate::support::cluster::Cluster;
 use crate::support::fake_clock::FakeClock;
@@ -49,6 +52,30 @@ fn points_expire_again_a_retention_after_the_clock_was_set_forward() {
         back_up(&origin.server);
     }
     wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
+}
+
+#[test]
+fn a_restored_volume_is_noticed_although_all_new_messages_get_one_time() {
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(MONTH));
+    let mut origin = Origin::start_by(&clock, &archive, "");
+    origin.create("S", &json!({}));
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    clock.set_ahead_by(0);
+    let snapshot = origin.snapshot();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    origin.server.kill();
+    snapshot.restore(&origin.server.dir().join("store"));
+    // The next message comes before the comparison.
+    let away = origin.server.dir().join("away");
+    fs::rename(archive.dir.path(), &away).unwrap();
+    origin.restart();
+    origin.fill("S", 1, 10);
+    fs::rename(away, archive.dir.path()).unwrap();
+    back_up(&origin.server);
+    await_streams_with_losses(&origin.server, 1);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
 }
 
 #[test]

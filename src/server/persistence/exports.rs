@@ -108,7 +108,7 @@ impl Exports {
     pub(super) fn take(&mut self, services: &mut Services<'_>, task: Task) {
         match task {
             Task::Sources(known, answer) => _ = answer.send(Ok(services.sources(known))),
-            Task::Calendar(answer) => _ = answer.send(Ok(services.now.offset())),
+            Task::Clock(answer) => _ = answer.send(Ok(services.now.clone())),
             Task::Deletions(Some(meta), answer) if meta.instance != self.instance => _ = answer.send(Err(Error::Gone)),
             Task::Deletions(Some(Place { log, of, .. }), answer) => {
                 let _ = answer.send(Ok(Deletion::all_in(&services.logs[log].store, Some(of)).collect()));
