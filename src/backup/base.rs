@@ -122,7 +122,7 @@ impl Base {
             return Ok(!matches!(captured.anchor, Ok(Some(anchor)) if Some(anchor.time) > self.point.last_time));
         }
         let Some(Stamp { seq, time }) = captured.anchor.clone()? else { return Ok(true) };
-        if self.is_doubtful() && self.point.is_dated_ahead {
+        if self.is_doubtful() && (self.point.is_dated_ahead || context.calendar.is_ahead(time)) {
             return Ok(false);
         }
         if seq == self.live.last() && Some(time) == self.point.last_time {

@@ -45,6 +45,11 @@ impl Calendar {
         time_by(self.offsets.borrow().present)
     }
 
+    /// Whether only a wrong clock explains that time. A rank has a margin, and may be of a clock that differs a little.
+    pub(super) fn is_ahead(&self, time: Time) -> bool {
+        time.saturating_sub(self.now()) > 3 * SKEW_NS
+    }
+
     /// What is due until then has expired.
     pub(super) fn expiry_time(&self) -> Time {
         time_by(self.offsets.borrow().least(Tick::now(), self.retention_ns))

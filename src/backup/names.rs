@@ -209,16 +209,16 @@ impl PointName {
 
     /// One without a parent that follows `last`, whatever the clock of its writer has said. Its rank is raised by `margin_ns`.
     pub(super) fn after(last: Option<Self>, time: Time, rank: Time, margin_ns: i64, kind: PointKind) -> Self {
-        // Ranks that are ahead of the clock grow by one for each point, so a small part of the margin outranks a former writer there.
+        // Behind a rank that is ahead of all clocks, ranks grow by one for each point. A small part of the margin outranks those.
         let lead = 1 + margin_ns / MARGIN_PARTS;
         let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + lead));
         Self::new(time.min(CLOCK_MAX).max(time_min), (rank.min(CLOCK_MAX) + margin_ns).max(rank_min), kind)
     }
 
-    /// Its watermark, unless another of `all` points has come as far in that series. Then a restored memory has gone on in it twice, and
-    /// a stream with a later watermark may be of the other history.
+    /// Its watermark, unless another of `all` points has come as far in that series without knowing of it. Then a restored memory has gone
+    /// on in the series twice, and a stream with a later watermark may be of the other history.
     pub(super) fn sound_watermark(&self, all: &[Self]) -> Option<Watermark> {
-        let mut others = all.iter().filter_map(|name| name.watermark);
+        let mut others = all.iter().filter(|name| name.known_until < Some(self.time)).filter_map(|name| name.watermark);
         self.watermark
             .filter(|own| !others.any(|it| it.series == own.series && it != *own && it.count() >= own.count()))
     }
@@ -369,6 +369,20 @@ mod tests {
         let [former, next, mark] =
             [0, 2_000_000, 4_000_000].map(|margin| PointName::after(last, 10, 10, margin, Complete).rank);
         assert!(former + 1000 < next && next + 1000 < mark);
+    }
+
+    #[test]
+    fn a_watermark_is_sound_unless_another_history_has_come_as_far() {
+        let first = Watermark { series: 1, number: 0 }.next(0);
+        let name = |time, known_until, watermark| PointName {
+            watermark: Some(watermark),
+            known_until: Some(known_until),
+            ..PointName::new(time, time, Complete)
+        };
+        let last = name(30, 10, first.next(1));
+        let is_sound_beside = |other| last.sound_watermark(&[name(10, 5, first), last, other]).is_some();
+        assert!(!is_sound_beside(name(20, 10, first.next(2))));
+        assert!(is_sound_beside(name(40, 35, first.next(1).next(2))), "an overruled point of the same writer");
     }
 
     #[test]

@@ -37,8 +37,6 @@ use crate::storage::stream::Live;
 /// Objects of all streams that are being filled or uploaded, beside those that one slice of messages completes.
 const BUFFERS_MIN: usize = 2;
 const BUFFERS_MAX: usize = 6;
-/// The log tells of a last point that is dated further ahead.
-const AHEAD_NS_MAX: i64 = 60_000_000_000;
 
 /// What all steps share.
 pub(super) struct Context {
@@ -205,12 +203,17 @@ impl Chain {
         Ok(())
     }
 
-    /// Whether its next point needs no listing. That holds only behind a complete, confirmed point of its own that is not dated ahead.
-    /// Such a point keeps its objects and outranks former writers, and its time shows the ones that were [bypassed](super::names::bypassed).
+    /// Whether its next point needs no listing. That holds only behind a complete, confirmed point of its own with a right date and rank.
+    /// Such a point keeps its objects, outranks former writers, and shows which points were [bypassed](super::names::bypassed).
     pub(super) fn is_established(&self, context: &Context) -> bool {
         let is_final = |base: &&Base| base.name.kind == PointKind::Complete && !base.point.is_unconfirmed;
-        self.has_taken_over
-            && self.base.as_ref().filter(is_final).is_some_and(|base| base.name.time <= context.calendar.now())
+        let is_past = self.base.as_ref().filter(is_final).is_some_and(|base| base.name.time <= context.calendar.now());
+        self.has_taken_over && is_past && !self.is_ranked_ahead(context)
+    }
+
+    /// Then ranks do not tell the order of confirmations, and a late upload may overrule its last point.
+    pub(super) fn is_ranked_ahead(&self, context: &Context) -> bool {
+        self.newest.is_some_and(|name| context.calendar.is_ahead(name.rank))
     }
 
     /// How far the clock of the writer before may be ahead.
@@ -252,7 +255,7 @@ impl Chain {
         if self.has_former_key && self.logged.insert(name.time) {
             tracing::info!("Backup: {} is written anew, for another key", describe(identity));
         }
-        if name.time > context.calendar.now().saturating_add(AHEAD_NS_MAX) && self.logged.insert(name.time) {
+        if context.calendar.is_ahead(name.time) && self.logged.insert(name.time) {
             let (stream, time) = (describe(identity), WireTime(Some(name.time)).text());
             tracing::warn!("Backup: the last point of {stream} is dated {time}; its next points get that date too");
         }
@@ -394,7 +397,7 @@ impl Chain {
             is_unconfirmed: confirmed_at.is_none(),
             is_memory,
             items_fingerprint,
-            is_dated_ahead: state.last_time > Some(context.calendar.now().saturating_add(SKEW_NS)),
+            is_dated_ahead: state.last_time.is_some_and(|time| context.calendar.is_ahead(time)),
         };
         // A partial point is replaced by its child.
         let mut partial = self.base.as_ref().map(|base| base.name).filter(|name| name.kind == PointKind::Partial);

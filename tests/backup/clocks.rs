@@ -26,16 +26,16 @@ fn a_clock_that_is_set_by_more_than_the_retention_lets_nothing_expire() {
         origin.api.expect("STREAM.DELETE.DELETED", &json!({}));
         back_up(&origin.server);
         let objects = archive.objects("data");
+        assert!(objects.len() >= 2);
         for offset in [offset, 0] {
             clock.set_ahead_by(offset);
             origin.fill("S", 1, 10);
             back_up(&origin.server);
-            origin
-                .config
-                .reload(&origin.server, &Origin::text(&archive, &format!("retention: {}h", 100 + offset.signum())));
+            let keys = format!("retention: {}h", 100 + offset.signum());
+            origin.config.reload(&origin.server, &Origin::text(&archive, &keys));
             back_up(&origin.server);
         }
-        assert!(objects.len() == 2 && objects.iter().all(|path| path.exists()));
+        assert!(objects.iter().all(|path| path.exists()), "{objects:?}");
         assert_eq!(archive.restored("--stream S").contents("S"), origin.contents("S"));
         assert!(origin.server.stderr().contains("its next points get that date too"));
     }
@@ -75,6 +75,26 @@ fn a_restored_volume_is_noticed_although_all_new_messages_get_one_time() {
     fs::rename(away, archive.dir.path()).unwrap();
     back_up(&origin.server);
     await_streams_with_losses(&origin.server, 1);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
+fn a_late_upload_that_passes_for_the_latest_point_is_replaced() {
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(MONTH));
+    let mut origin = Origin::start_by(&clock, &archive, "");
+    origin.create("S", &json!({}));
+    back_up(&origin.server);
+    clock.set_ahead_by(0);
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    origin.server.kill();
+    let (late, away) = (archive.objects("points").pop().unwrap(), archive.dir.path().join("away"));
+    fs::rename(&late, &away).unwrap();
+    origin.restart();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    fs::rename(away, late).unwrap();
+    back_up(&origin.server);
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
 }
 
