@@ -263,14 +263,17 @@ impl<'a> Scheduler<'a> {
         self.sweeps = Sweeps::default();
     }
 
-    /// Has all streams compared with the archive again if that was emptied, set back or exchanged, and those whose points may be overruled.
+    /// Has all streams compared with the archive again if that was emptied, set back or exchanged. Those whose last points may be
+    /// overruled list their folders in any case.
     async fn audit(&mut self) -> Result<()> {
         if self.context.is_doubted.take() || !self.is_archive_as_known().await? {
             tracing::warn!("Backup: the archive lacks something that was written to it; is it the right one?");
             self.distrust_all();
         }
         for tracked in self.streams.values_mut() {
-            tracked.is_stale |= tracked.chain.as_ref().is_some_and(|chain| chain.is_ranked_ahead(&self.context));
+            if let Some(chain) = tracked.chain.as_mut().filter(|chain| chain.is_ranked_ahead(&self.context)) {
+                (chain.is_loaded, tracked.saved) = (false, None);
+            }
         }
         self.sweeps.audit();
         self.next_audit = Instant::now() + AUDIT_INTERVAL;

@@ -69,7 +69,7 @@ pub(super) struct Stream {
 /// Where the backup of a stream stands.
 #[derive(Default)]
 pub(super) struct Chain {
-    /// Not after a failed write, which may have had its effect.
+    /// Not after a failed write, which may have had its effect, nor after an audit that doubts its rank.
     pub(super) is_loaded: bool,
     /// The last name that prevails among its points.
     newest: Option<PointName>,
