@@ -1,10 +1,13 @@
-//! A calendar that a test can set while its server runs, by libfaketime. The monotonic clock stays as it is.
+//! A calendar that a test can set while its server runs. The monotonic clock stays as it is.
+//!
+//! libfaketime would leave semaphores behind at each kill, and fail when their process id comes again.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use super::installs::output_of;
+use super::installs::{installed, output_of};
 use super::require;
 use super::server::ServerBuilder;
 
@@ -20,17 +23,24 @@ impl FakeClock {
     pub(crate) fn set_ahead_by(&self, seconds: i64) {
         // The server reads the file at any moment.
         let draft = self.0.path().join("draft");
-        fs::write(&draft, format!("{seconds:+}\n")).expect("the folder can be written");
+        fs::write(&draft, seconds.to_string()).expect("the folder can be written");
         fs::rename(draft, self.0.path().join("offset")).expect("the folder can be written");
     }
 
     pub(crate) fn attach(&self, server: ServerBuilder) -> ServerBuilder {
-        let library = output_of(require::program("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
-        server
-            .env("LD_PRELOAD", library.expect("faketime names its library").trim())
-            .env("FAKETIME_TIMESTAMP_FILE", self.0.path().join("offset").to_str().expect("a path in UTF-8"))
-            .env("FAKETIME_NO_CACHE", "1")
-            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
-            .env("NO_FAKE_STAT", "1")
+        let text = |path: PathBuf| path.into_os_string().into_string().expect("a path in UTF-8");
+        server.env("LD_PRELOAD", &text(library())).env("LEAT_TEST_CLOCK", &text(self.0.path().join("offset")))
     }
+}
+
+fn library() -> PathBuf {
+    const NAME: &str = "fake_clock.so";
+    let source = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/fake_clock.c"));
+    let dir = installed("clock", include_str!("fake_clock.c"), |dir| {
+        let mut command = require::program("cc");
+        command.args(["-D_GNU_SOURCE", "-shared", "-fPIC", "-Wall", "-Werror", "-o"]).arg(dir.join(NAME));
+        output_of(command.arg(source).arg("-ldl")).unwrap_or_else(|problem| panic!("{problem}"));
+        Ok(())
+    });
+    dir.join(NAME)
 }
