@@ -10,9 +10,6 @@ use super::streams::fetch;
 use super::{Archive, BRIEFLY, DOOMED, Origin, SYSTEM, back_up, files_below, try_back_up};
 use crate::operation::metrics::Metrics;
 use crate::support::cluster::{Cluster, ELECTION, Snapshot};
-use crate::support::config::Config;
-use crate::support::js_api::JsApi;
-use crate::support::sandbox::Sandbox;
 use crate::support::{Server, TIMEOUT, wait_until};
 
 impl Archive {
@@ -59,10 +56,8 @@ fn with_loss() -> (Archive, Origin, Vec<Value>) {
 /// A server that the permissions of its archive hold for.
 fn unprivileged() -> (Archive, Origin) {
     let archive = Archive::directory();
-    let config = Config::new(&Origin::text(&archive, ""));
-    let server =
-        config.server().shards(2).monitor().within(Sandbox { is_unprivileged: true, ..Sandbox::default() }).start();
-    (archive, Origin { api: JsApi::new(server.requester()), server, config })
+    let origin = Origin::start_unprivileged(&Origin::text(&archive, ""));
+    (archive, origin)
 }
 
 #[test]

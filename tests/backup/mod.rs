@@ -26,7 +26,8 @@ use crate::support::cluster::{ELECTION, Snapshot};
 use crate::support::config::Config;
 use crate::support::fake_clock::FakeClock;
 use crate::support::js_api::JsApi;
-use crate::support::{Finished, Server, TIMEOUT, run, run_within, skip_on_peer, wait_until};
+use crate::support::sandbox::Sandbox;
+use crate::support::{Finished, Server, ServerBuilder, TIMEOUT, run, run_within, skip_on_peer, wait_until};
 
 /// Clients without credentials stay in the default account.
 pub(crate) const SYSTEM: &str = "accounts { SYS { users: [{user: SYS, password: x}] } }\nsystem_account: SYS\n";
@@ -149,14 +150,21 @@ impl Origin {
     }
 
     fn start_with(text: &str) -> Self {
-        let config = Config::new(text);
-        let server = config.server().shards(2).monitor().start();
-        Self { api: JsApi::new(server.requester()), server, config }
+        Self::start_adapted(text, |server| server)
     }
 
     fn start_by(clock: &FakeClock, archive: &Archive, keys: &str) -> Self {
-        let config = Config::new(&Self::text(archive, keys));
-        let server = clock.attach(config.server()).shards(2).monitor().start();
+        Self::start_adapted(&Self::text(archive, keys), |server| clock.attach(server))
+    }
+
+    /// The permissions of files hold for it.
+    fn start_unprivileged(text: &str) -> Self {
+        Self::start_adapted(text, |server| server.within(Sandbox { is_unprivileged: true, ..Sandbox::default() }))
+    }
+
+    fn start_adapted(text: &str, adapt: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Self {
+        let config = Config::new(text);
+        let server = adapt(config.server().shards(2).monitor()).start();
         Self { api: JsApi::new(server.requester()), server, config }
     }
 

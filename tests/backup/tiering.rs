@@ -14,7 +14,6 @@ use crate::streaming::wire::Start;
 use crate::support::cluster::{Cluster, ELECTION, Snapshot};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::sandbox::Sandbox;
 use crate::support::{Server, TIMEOUT, run, wait_until};
 
 const KEPT: u64 = 100_000;
@@ -212,11 +211,9 @@ fn publishers_go_on_while_the_format_cannot_be_raised_for_the_first_object() {
 /// A follower that could not raise it would hold up its whole log.
 #[test]
 fn the_format_is_raised_without_the_right_to_write_to_the_directory_of_the_store() {
-    let (archive, unprivileged) = (Archive::directory(), Sandbox { is_unprivileged: true, ..Sandbox::default() });
-    let config = Config::new(&text(&archive, "1h"));
-    let server = config.server().shards(2).monitor().within(unprivileged).start();
-    let store = server.dir().join("store");
-    let mut origin = Origin { api: JsApi::new(server.requester()), server, config };
+    let archive = Archive::directory();
+    let mut origin = Origin::start_unprivileged(&text(&archive, "1h"));
+    let store = origin.server.dir().join("store");
     origin.create("S", &json!({}));
     fs::set_permissions(&store, fs::Permissions::from_mode(0o500)).unwrap();
     origin.grow(40);
