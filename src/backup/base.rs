@@ -2,11 +2,11 @@
 
 use std::collections::HashSet;
 
+use super::context::Context;
 use super::export::{AnchorQuery, Capture, Outline, read_message};
 use super::names::{Folder, PointKind, PointName};
 use super::point::Point;
 use super::proof::Proof;
-use super::writer::Context;
 use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::log::format::varint::Reader;

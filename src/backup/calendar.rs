@@ -14,7 +14,7 @@ use crate::base::clock::{Clock, Tick, Time};
 
 #[derive(Default)]
 pub(super) struct Calendar {
-    retention_ns: i64,
+    pub(super) retention_ns: i64,
     offsets: Rc<RefCell<Offsets>>,
 }
 
@@ -48,6 +48,11 @@ impl Calendar {
     /// Whether only a wrong clock explains that time. A rank has a margin, and may be of a clock that differs a little.
     pub(super) fn is_ahead(&self, time: Time) -> bool {
         time.saturating_sub(self.now()) > 3 * SKEW_NS
+    }
+
+    /// Whether no writer can have let anything of that time expire.
+    pub(super) fn is_recent(&self, time: Time) -> bool {
+        time > self.now().saturating_sub(self.retention_ns)
     }
 
     /// What is due until then has expired.

@@ -12,9 +12,10 @@
 
 use std::time::{Duration, Instant};
 
+use super::context::Context;
 use super::export::{Task, ask, send};
 use super::names::Protocol;
-use super::writer::{Context, Stream};
+use super::writer::Stream;
 use super::{Error, Result};
 use crate::base::clock::Time;
 use crate::storage::replication::calendar::TOLERANCE_NS;

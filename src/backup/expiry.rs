@@ -8,8 +8,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::ops::RangeInclusive;
 
 use super::archive::{ATTEMPT_TIMEOUT, Archive, History};
+use super::context::Context;
 use super::names::{Folder, Loss, PointKind, PointName, prevailing};
-use super::writer::Context;
 use super::{Error, Result};
 use crate::base::clock::Time;
 
@@ -48,7 +48,7 @@ pub(super) fn next(names: &[PointName], losses: &[Loss], retention_ns: i64) -> O
 
 /// `known` are the losses of the listing before. One listing can miss both names of a loss that is being forgotten, but two cannot.
 pub(super) async fn run(context: &Context, folder: &Folder, known: &[Loss]) -> Result<Outcome> {
-    let (archive, retention_ns, cutoff) = (&context.archive, context.retention_ns, context.calendar.cutoff());
+    let (archive, retention_ns, cutoff) = (&context.archive, context.calendar.retention_ns, context.calendar.cutoff());
     let History { points, losses } = archive.history(folder).await?;
     let losses = BTreeSet::from_iter([known, &losses].concat());
     let holds = |loss: &Loss| loss.forgotten_at.is_none_or(|time| time > cutoff) && loss.has_point(&points);

@@ -9,9 +9,9 @@ use futures_util::{StreamExt as _, stream};
 use super::archive::{Archive, History};
 use super::catalog::REQUESTS_MAX;
 use super::confirmation::SKEW_NS;
+use super::context::Context;
 use super::export::{Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
-use super::writer::Context;
 use super::{Error, Result, losses};
 use crate::base::clock::{Clock, Time, calendar};
 

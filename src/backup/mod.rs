@@ -39,6 +39,7 @@ mod calendar;
 pub(crate) mod catalog;
 mod confirmation;
 pub(crate) mod contents;
+mod context;
 mod directory;
 mod expiry;
 pub(crate) mod export;

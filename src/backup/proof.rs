@@ -1,8 +1,9 @@
 //! What shows that a stream has lost nothing of a point, and how its writer has it record that.
 
 use super::Result;
+use super::context::Context;
 use super::export::{Capture, Metadata, Task, WatermarkUpdate, ask};
-use super::writer::{Context, Stream};
+use super::writer::Stream;
 use crate::base::clock::Time;
 use crate::storage::store::Watermark;
 

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use super::context::Context;
 use super::export::{Listed, SLICE_BYTES, SourceState, Task, ask};
 use super::names::{Folder, Source};
 use super::sweeps::Sweeps;
 use super::thread::{Progress, Shared};
 use super::unserved::Unserved;
-use super::writer::{Chain, Context, Stream, Written, describe};
+use super::writer::{Chain, Stream, Written, describe};
 use super::{Error, Result};
 use crate::base::clock::Time;
 

@@ -14,10 +14,10 @@ use futures_util::{StreamExt as _, stream};
 
 use super::archive::{Archive, Folders};
 use super::catalog::REQUESTS_MAX;
+use super::context::Context;
 use super::export::{self, Place};
 use super::marks::{delete, last_name, mark, unmark};
 use super::names::{Folder, PointKind, PointName, Source};
-use super::writer::Context;
 use super::{Error, Result};
 use crate::base::clock::Time;
 

@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use tokio::task::JoinSet;
 
+use super::context::Context;
 use super::export::{Existing, Place, SourceState, Version};
 use super::names::{Folder, Source};
 use super::sweeper::{Inventory, Sweeper};
 use super::thread::Shared;
-use super::writer::Context;
 use super::{Error, Result, first_and_more};
 
 #[derive(Default)]

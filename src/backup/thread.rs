@@ -11,10 +11,10 @@ use tokio::task::LocalSet;
 
 use super::archive::{Archive, Traffic};
 use super::calendar::Calendar;
+use super::context::Context;
 use super::export::{Shards, Task};
 use super::scheduler::{RETRY_INTERVAL, Scheduler};
 use super::tiering::{self, TierTask};
-use super::writer::Context;
 use crate::config::backup::Options;
 use crate::config::queues::Policies;
 use crate::config::values::duration;
@@ -245,7 +245,8 @@ async fn run(shards: Arc<dyn Shards>, shared: Arc<Shared>, mut settings: watch::
                 shared.duty.rest(&*shards);
                 let _ = tokio::time::timeout(RETRY_INTERVAL.min(interval), shared.requested.notified()).await;
             };
-            let context = Context::new(archive, shards.clone(), &calendar, retention.as_nanos() as i64, upload_bytes);
+            let calendar = calendar.with_retention(retention.as_nanos() as i64);
+            let context = Context::new(archive, shards.clone(), calendar, upload_bytes);
             match shared.duty {
                 Duty::Backup => Scheduler::new(context, &shared).run(interval).await,
                 Duty::Tiering => tiering::run(context, &shared, policies, interval).await,

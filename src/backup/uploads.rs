@@ -8,9 +8,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 
 use super::Result;
+use super::context::Context;
 use super::export::{Messages, Rest, Slice, Task, ask, write_item};
 use super::point::{Chunk, Object};
-use super::writer::{Context, Stream};
+use super::writer::Stream;
 use crate::base::clock::Time;
 use crate::storage::shared::Item;
 use crate::storage::store::Hold;

@@ -7,53 +7,28 @@
 //! A chunk that is written again, for a merge or a full backup, stays until its successor is there. So a message that the store has
 //! lost holds the backup up only if the archive lacks it.
 
-use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Instant;
 
 use prost::Message as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::archive::Archive;
 use super::base::Base;
-use super::calendar::Calendar;
 use super::confirmation::{SKEW_NS, confirm};
-use super::export::{AnchorQuery, Capture, Metadata, Place, Shards, Task, ask};
+use super::context::Context;
+use super::export::{AnchorQuery, Capture, Metadata, Place, Task, ask};
 use super::losses::{Losses, unrecorded};
 use super::marks::last_name;
 use super::names::{Folder, PointKind, PointName, prevailing};
 use super::point::{Chunk, Point, chunks_to_keep, missing};
 use super::proof::{Proof, Watermarker};
-use super::uploads::{Added, CHUNK_BYTES, Uploads};
+use super::uploads::{Added, Uploads};
 use super::{Error, Result, expiry};
 use crate::base::clock::Time;
 use crate::jetstream::api::time::WireTime;
 use crate::storage::shared::{Identity, Item};
 use crate::storage::store::{Hold, Watermark};
 use crate::storage::stream::Live;
-
-/// Objects of all streams that are being filled or uploaded, beside those that one slice of messages completes.
-const BUFFERS_MIN: usize = 2;
-const BUFFERS_MAX: usize = 6;
-
-/// What all steps share.
-pub(super) struct Context {
-    pub(super) archive: Archive,
-    pub(super) shards: Arc<dyn Shards>,
-    pub(super) retention_ns: i64,
-    pub(super) calendar: Calendar,
-    /// See [`Settings::upload_bytes`](super::Settings::upload_bytes).
-    pub(super) upload_bytes: usize,
-    /// A step has missed a point or an object, so those of other streams may be gone too.
-    pub(super) is_doubted: Cell<bool>,
-    /// When a step has begun to wait for a meta leader, unless one has answered since.
-    pub(super) out_of_touch_since: Cell<Option<Instant>>,
-    /// The time and the path of the latest complete point of any stream.
-    latest: RefCell<Option<(Time, String)>>,
-    buffers: Arc<Semaphore>,
-}
 
 /// A stream that is served here.
 #[derive(Clone, Debug)]
@@ -115,48 +90,6 @@ struct Draft {
     has_lost: bool,
 }
 
-impl Context {
-    pub(super) fn new(
-        archive: Archive,
-        shards: Arc<dyn Shards>,
-        calendar: &Calendar,
-        retention_ns: i64,
-        upload_bytes: usize,
-    ) -> Self {
-        Self {
-            archive,
-            shards,
-            retention_ns,
-            calendar: calendar.with_retention(retention_ns),
-            upload_bytes,
-            is_doubted: false.into(),
-            out_of_touch_since: None.into(),
-            latest: None.into(),
-            buffers: Arc::new(Semaphore::new((upload_bytes / CHUNK_BYTES).clamp(BUFFERS_MIN, BUFFERS_MAX))),
-        }
-    }
-
-    /// Takes a complete point that has just been written. The audit looks only for the latest one, so this must not hide that the
-    /// one before it is gone.
-    async fn note_point(&self, folder: &Folder, name: PointName) {
-        let former = self.latest.replace(Some((name.time, folder.point(name))));
-        if let Some((_, path)) = former.filter(|(time, _)| self.is_recent(*time))
-            && self.archive.has(&path).await == Ok(false)
-        {
-            self.is_doubted.set(true);
-        }
-    }
-
-    /// Whether no writer can have let anything of that time expire.
-    fn is_recent(&self, time: Time) -> bool {
-        time > self.calendar.now().saturating_sub(self.retention_ns)
-    }
-
-    pub(super) async fn buffer(&self) -> OwnedSemaphorePermit {
-        self.buffers.clone().acquire_owned().await.expect("it is never closed")
-    }
-}
-
 impl Chain {
     /// A last point that cannot be built on is left as it is, and the next one has all messages again.
     pub(super) async fn load(&mut self, context: &Context, stream: &Stream) -> Result<()> {
@@ -188,7 +121,7 @@ impl Chain {
             self.forget_missing_objects(context, stream).await?;
         }
         if let Some(name) = last.filter(|name| name.kind == PointKind::Complete) {
-            context.latest.replace_with(|latest| latest.take().max(Some((name.time, stream.folder.point(name)))));
+            context.note_listed(&stream.folder, name);
         }
         self.newest = names.last().copied();
         self.known_until = self.newest.map_or(0, |name| name.time + 1).max(listed_at) + self.skew();
@@ -199,7 +132,8 @@ impl Chain {
             self.losses.record(&context.archive, stream, loss.point_time, is_memory).await?;
         }
         self.before_loss = self.before_loss.max(last_lost);
-        (self.expires_at, self.is_loaded) = (expiry::next(&names, &history.losses, context.retention_ns), true);
+        (self.expires_at, self.is_loaded) =
+            (expiry::next(&names, &history.losses, context.calendar.retention_ns), true);
         Ok(())
     }
 
@@ -431,7 +365,8 @@ impl Chain {
             let _ = archive.delete(&[folder.point(partial)]).await;
         }
         if is_complete && self.newest.is_some() {
-            self.expires_at = self.expires_at.into_iter().chain([expiry::due(time, context.retention_ns)]).min();
+            self.expires_at =
+                self.expires_at.into_iter().chain([expiry::due(time, context.calendar.retention_ns)]).min();
         }
         self.has_taken_over |= confirmed_at.is_some();
         if is_complete {
@@ -448,7 +383,7 @@ impl Chain {
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
         if name.kind == PointKind::Complete {
             // If this server was held up for the retention, the next writer may have let any of them expire.
-            let is_recent = || context.is_recent(name.time);
+            let is_recent = || context.calendar.is_recent(name.time);
             let parent = self.base.as_ref().map(|base| folder.point(base.name));
             let missing =
                 archive.find_missing(point.samples(folder).into_iter().chain(parent.clone()).collect()).await?;
@@ -457,7 +392,7 @@ impl Chain {
                 archive.delete(&[folder.point(name)]).await?;
                 return Err(if is_recent() { Error::Missing(path) } else { Error::Gone });
             }
-            context.note_point(folder, name).await;
+            context.note_written(folder, name).await;
         }
         Ok(())
     }

@@ -8,9 +8,9 @@ use std::rc::Rc;
 use tokio::task::JoinSet;
 
 use crate::backup::archive::Archive;
+use crate::backup::context::Context;
 use crate::backup::names::Folder;
 use crate::backup::thread::Shared;
-use crate::backup::writer::Context;
 use crate::backup::{Error, Result};
 
 /// Looks for an anchor until it has seen one. Otherwise a follower would notice a wrong archive only when it has to lead.

@@ -9,9 +9,9 @@ use std::collections::HashSet;
 use super::TierTask;
 use super::objects::Vault;
 use crate::backup::archive::{ATTEMPT_TIMEOUT, Archive};
+use crate::backup::context::Context;
 use crate::backup::export::{Place, Task, ask};
 use crate::backup::names::{Folder, PointKind, PointName};
-use crate::backup::writer::Context;
 use crate::backup::{Error, Result, object};
 use crate::storage::log::format::varint::{Reader, put};
 
@@ -19,7 +19,7 @@ use crate::storage::log::format::varint::{Reader, put};
 const ROUNDS: i64 = 4;
 
 pub(super) fn round_ns(context: &Context) -> i64 {
-    context.retention_ns / ROUNDS
+    context.calendar.retention_ns / ROUNDS
 }
 
 /// Returns whether somebody else was about to delete what is needed. Outside of the `own` folder of the stream it does no more

@@ -14,10 +14,10 @@ use tokio::task::JoinSet;
 
 use super::objects::Vault;
 use super::{Objects, TierTask, anchor};
+use crate::backup::context::Context;
 use crate::backup::export::{Place, Task, ask};
 use crate::backup::names::Folder;
 use crate::backup::thread::Shared;
-use crate::backup::writer::Context;
 use crate::backup::{Error, Result};
 use crate::storage::stream::TierFolder;
 
