@@ -50,9 +50,9 @@ impl Calendar {
         time.saturating_sub(self.now()) > 3 * SKEW_NS
     }
 
-    /// Whether no writer can have let anything of that time expire.
-    pub(super) fn is_recent(&self, time: Time) -> bool {
-        time > self.now().saturating_sub(self.retention_ns)
+    /// Whether no writer can have let anything of that date expire.
+    pub(super) fn is_recent(&self, date: Time) -> bool {
+        date > self.now().saturating_sub(self.retention_ns) && !self.is_ahead(date)
     }
 
     /// What is due until then has expired.

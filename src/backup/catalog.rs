@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use futures_util::{StreamExt as _, stream};
 
 use super::archive::{Archive, History};
-use super::names::{Folder, POINTS, PointKind, PointName, Protocol, Source, bypassed, prevailing};
+use super::names::{Folder, POINTS, PointKind, PointName, Protocol, Source, bypassed, count_until, prevailing};
 use super::point::Point;
 use super::{Error, Result};
 use crate::base::clock::Time;
@@ -33,14 +33,14 @@ pub(crate) struct Choice {
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) folder: Folder,
-    pub(crate) time: Time,
+    pub(super) name: PointName,
     pub(crate) point: Point,
     pub(crate) live: Live,
-    /// That of its first complete point, and how many of those it has.
+    /// The earliest date of its complete points, and how many of those it has.
     pub(crate) first_time: Time,
     pub(crate) points: usize,
-    /// The times of its earlier points with changes that it has lost since, the latest first.
-    pub(crate) before_losses: Vec<Time>,
+    /// Its earlier points with changes that it has lost since, the latest first.
+    pub(super) before_losses: Vec<PointName>,
     /// It has lost changes of this point later. The points that came next may have expired.
     pub(crate) precedes_loss: bool,
     pub(crate) standing: Standing,
@@ -71,13 +71,22 @@ pub(crate) struct Catalog {
 }
 
 impl Found {
+    pub(crate) fn date(&self) -> Time {
+        self.name.date
+    }
+
+    /// Those of [`Found::before_losses`].
+    pub(crate) fn dates_before_losses(&self) -> impl Iterator<Item = Time> {
+        self.before_losses.iter().map(|name| name.date)
+    }
+
     fn full_name(&self) -> (&Source, &str, &str) {
         (&self.folder.source, &self.point.account, &self.point.name)
     }
 
     /// Whether its point has been deleted since it was found.
     pub(crate) async fn has_expired(&self, archive: &Archive) -> Result<bool> {
-        Ok(archive.points(&self.folder).await?.iter().all(|name| name.time != self.time))
+        Ok(!archive.points(&self.folder).await?.contains(&self.name))
     }
 
     /// Starts again if a point has expired or was replaced meanwhile.
@@ -98,9 +107,11 @@ impl Found {
         if names.is_empty() && !archive.data_names(folder).await?.is_empty() {
             return Err(Error::Missing(format!("{folder}/{POINTS}")));
         }
-        let last_kind = names.iter().rfind(|name| name.time <= at).map(|name| name.kind);
+        let until = &names[..count_until(&names, at)];
+        let (last_kind, count) =
+            (until.last().map(|name| name.kind), until.iter().filter(|name| !name.kind.is_mark()).count());
         names.retain(|name| !name.kind.is_mark());
-        let (earlier, later) = names.split_at(names.partition_point(|name| name.time <= at));
+        let (earlier, later) = names.split_at(count);
         let is_complete = |name: &&PointName| name.kind == PointKind::Complete;
         let (standing, name) = match (earlier.iter().rfind(is_complete), last_kind) {
             (name, Some(PointKind::Deleted)) => (Standing::Deleted, name),
@@ -110,16 +121,17 @@ impl Found {
         };
         let Some(&name) = name else { return Ok(None) };
         let (point, live) = read_point(archive, folder, name).await?;
-        let seen_at = earlier.last().map_or(point.made_at(), |name| name.time);
-        let first_time = names.iter().find(is_complete).unwrap_or(&name).time;
-        let lost_at =
-            BTreeSet::from_iter(losses.iter().filter_map(|loss| loss.last_point(&names)).chain(bypassed(&points)));
+        let seen_at = earlier.last().map_or(point.made_at(), |name| name.date.min(at));
+        let first_time = names.iter().filter(is_complete).map(|it| it.date).min().unwrap_or(name.date);
+        let lost_at = BTreeSet::from_iter(
+            losses.iter().filter_map(|loss| Some(loss.last_point(&names)?.time)).chain(bypassed(&points)),
+        );
         let before = earlier.iter().rev().filter(is_complete).filter(|it| it.time < name.time);
         let before_losses = before.filter(|it| lost_at.contains(&it.time) || point.before_loss == Some(it.time));
-        let before_losses = before_losses.map(|it| it.time).collect();
+        let before_losses = before_losses.copied().collect();
         Ok((seen_at <= at).then(|| Self {
             folder: folder.clone(),
-            time: name.time,
+            name,
             before_losses,
             precedes_loss: lost_at.contains(&name.time),
             point,

@@ -32,7 +32,7 @@ pub(super) async fn confirm(context: &Context, stream: &Stream, has_own_parent: 
     let &Stream { shard, place, term, .. } = stream;
     let confirm_lead = || ask(&*context.shards, shard, |answer| Task::Confirm(place, term, answer));
     if stream.folder.source.protocol == Protocol::Streaming {
-        return confirm_lead().await.map(Some);
+        return confirm_lead().await.map(|clock| Some(clock.calendar()));
     }
     // In this order, the next leader is elected after the time that the meta leader has named.
     let time = confirm_assignment(context, stream, has_own_parent).await?;

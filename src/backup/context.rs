@@ -27,7 +27,7 @@ pub(super) struct Context {
     pub(super) is_doubted: Cell<bool>,
     /// When a step has begun to wait for a meta leader, unless one has answered since.
     pub(super) out_of_touch_since: Cell<Option<Instant>>,
-    /// The time and the path of the latest complete point of any stream.
+    /// The date and the path of the latest complete point of any stream.
     latest: RefCell<Option<(Time, String)>>,
     buffers: Arc<Semaphore>,
 }
@@ -48,14 +48,16 @@ impl Context {
 
     /// Takes a complete point that is the last of its folder.
     pub(super) fn note_listed(&self, folder: &Folder, name: PointName) {
-        self.latest.replace_with(|latest| latest.take().max(Some((name.time, folder.point(name)))));
+        if self.calendar.is_recent(name.date) {
+            self.latest.replace_with(|latest| latest.take().max(Some((name.date, folder.point(name)))));
+        }
     }
 
     /// Takes a complete point that has just been written. The audit looks only for the latest one, so this must not hide that the
     /// one before it is gone.
     pub(super) async fn note_written(&self, folder: &Folder, name: PointName) {
-        let former = self.latest.replace(Some((name.time, folder.point(name))));
-        if let Some((_, path)) = former.filter(|(time, _)| self.calendar.is_recent(*time))
+        let former = self.latest.replace(Some((name.date, folder.point(name))));
+        if let Some((_, path)) = former.filter(|(date, _)| self.calendar.is_recent(*date))
             && self.archive.has(&path).await == Ok(false)
         {
             self.is_doubted.set(true);

@@ -32,16 +32,35 @@ pub(super) struct Outcome {
     pub(super) damaged: Vec<PointName>,
 }
 
+/// A name, and from when on it counts as having replaced those before it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Dated {
+    pub(super) name: PointName,
+    pub(super) since: Time,
+}
+
+/// Takes the prevailing names of a folder. Of two whose dates are in the wrong order, the first was dated ahead if that is still to come.
+/// Otherwise the second may have been dated back, and counts as no older than the first.
+pub(super) fn dated(names: &[PointName], now: Time) -> Vec<Dated> {
+    let mut latest = 0;
+    let each = |&name: &PointName| {
+        let since = name.date.max(latest);
+        latest = if name.date <= now { since } else { latest };
+        Dated { name, since }
+    };
+    names.iter().map(each).collect()
+}
+
 /// When what was replaced at that time is deleted.
 pub(super) fn due(replaced_at: Time, retention_ns: i64) -> Time {
     replaced_at.saturating_add(retention_ns).saturating_add(retention_ns / SLACK_PARTS)
 }
 
-/// When the first of these losses and points is. All of the points prevail, and each loss has a point.
-pub(super) fn next(names: &[PointName], losses: &[Loss], retention_ns: i64) -> Option<Time> {
+/// When the first of these losses and points is. Each loss has a point.
+pub(super) fn next(names: &[Dated], losses: &[Loss], retention_ns: i64) -> Option<Time> {
     let last_loss = losses.iter().max_by_key(|loss| (loss.point_time, loss.forgotten_at.unwrap_or(Time::MAX)));
-    let mut successors = names.iter().filter(|name| last_loss.is_none_or(|loss| loss.point_time < name.time)).skip(1);
-    let replaced_at = successors.find(|name| name.kind == PointKind::Complete).map(|name| name.time);
+    let successors = names.iter().filter(|it| last_loss.is_none_or(|loss| loss.point_time < it.name.time)).skip(1);
+    let replaced_at = successors.filter(|it| it.name.kind == PointKind::Complete).map(|it| it.since).min();
     let forgotten_at = last_loss.and_then(|loss| loss.forgotten_at);
     forgotten_at.into_iter().chain(replaced_at).min().map(|time| due(time, retention_ns))
 }
@@ -55,17 +74,20 @@ pub(super) async fn run(context: &Context, folder: &Folder, known: &[Loss]) -> R
     let holding = Vec::from_iter(losses.iter().copied().filter(holds));
     let held_until = holding.last().map_or(0, |loss| loss.point_time);
 
-    let (names, is_old) = (prevailing(&points), |it: &PointName| it.kind == PointKind::Complete && it.time <= cutoff);
+    let names = dated(&prevailing(&points), context.calendar.now());
+    let is_old = |it: &Dated| it.name.kind == PointKind::Complete && it.since <= cutoff;
     let mut needed = Needed::default();
     let (mut first_recent, mut damaged) = (None, Vec::new());
-    for name in names.iter().copied().rev().filter(is_old) {
+    for Dated { name, .. } in names.iter().copied().rev().filter(is_old) {
         if needed.add(archive, folder, name).await? {
             first_recent = Some(name);
             break;
         }
         damaged.push(name);
     }
-    let (older, recent) = points.split_at(points.partition_point(|name| Some(*name) < first_recent));
+    // Points of one time stay together, since a child does not tell which of them is its parent.
+    let (older, recent) =
+        points.split_at(points.partition_point(|name| first_recent.is_some_and(|it| name.time < it.time)));
     let has_expired = |time| held_until < time && time < recent[0].time;
     let expired = Vec::from_iter(older.iter().filter(|name| held_until < name.time).map(|name| folder.point(*name)));
     if !expired.is_empty() {
@@ -80,7 +102,7 @@ pub(super) async fn run(context: &Context, folder: &Folder, known: &[Loss]) -> R
         archive.delete(&expired).await?;
     }
     // A loss goes with its point. Until then it tells that the next ones may have expired.
-    let ended = losses.into_iter().filter(|loss| loss.last_point(&points).is_none_or(has_expired));
+    let ended = losses.into_iter().filter(|loss| loss.last_point(&points).is_none_or(|name| has_expired(name.time)));
     archive.delete(&Vec::from_iter(ended.map(|loss| folder.loss(loss)))).await?;
     Ok(Outcome { next: next(&names[names.iter().rposition(is_old).unwrap_or(0)..], &holding, retention_ns), damaged })
 }
@@ -118,7 +140,7 @@ mod tests {
 
     #[test]
     fn the_points_up_to_a_loss_are_due_only_when_that_is_forgotten() {
-        let names = [10, 20, 30].map(|time| PointName::new(time, time, PointKind::Complete));
+        let names = dated(&[10, 20, 30].map(|time| PointName::new(time, time, PointKind::Complete)), 30);
         let loss = |point_time, forgotten_at| Loss { point_time, forgotten_at };
         assert_eq!(next(&names, &[], 0), Some(20));
         assert_eq!(next(&names, &[loss(20, None)], 0), None);
@@ -126,5 +148,12 @@ mod tests {
         assert_eq!(next(&names, &[loss(20, None), loss(20, Some(25))], 0), None);
         assert_eq!(next(&names, &[loss(10, Some(25)), loss(20, None)], 0), None);
         assert_eq!(next(&names, &[loss(10, Some(25)), loss(20, Some(27))], 0), Some(27));
+    }
+
+    #[test]
+    fn a_date_that_is_ahead_holds_no_successor_up_and_one_that_is_behind_ages_no_predecessor() {
+        let names = [20, 900, 30, 5, 40].map(|date| PointName { date, ..PointName::new(0, 0, PointKind::Complete) });
+        assert_eq!(Vec::from_iter(dated(&names, 50).iter().map(|it| it.since)), [20, 900, 30, 30, 40]);
+        assert_eq!(next(&dated(&names, 50), &[], 0), Some(30));
     }
 }

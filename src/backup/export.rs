@@ -57,8 +57,8 @@ pub(crate) enum Task {
         answer: Answer<Capture>,
     },
     Outline(Place, Answer<Outline>),
-    /// Fails unless a majority still follows the leader of that term, or the stream still has no group. Has the time of the question.
-    Confirm(Place, Option<u64>, Answer<Time>),
+    /// Fails unless a majority still follows the leader of that term, or the stream still has no group. Has the clock as of the question.
+    Confirm(Place, Option<u64>, Answer<Clock>),
     /// For the first shard, about a stream of JetStream.
     CheckAssignment(Identity, oneshot::Sender<AssignmentVerdict>),
     /// Asked behind a capture, they cover all that has left the stream until then.

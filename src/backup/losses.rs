@@ -13,7 +13,7 @@
 use std::collections::HashSet;
 
 use super::archive::{Archive, History};
-use super::names::{Folder, Loss, bypassed};
+use super::names::{Folder, Loss, PointName, bypassed};
 use super::writer::{Stream, describe};
 use super::{Error, Result};
 use crate::base::clock::{Time, calendar};
@@ -36,31 +36,31 @@ impl Losses {
         &self.recorded
     }
 
-    pub(super) fn take_listed(&mut self, stream: &Stream, all: &[Loss]) {
-        self.recorded = unforgotten(all).copied().collect();
-        if let Some(latest) = self.recorded.last() {
-            self.log(stream, latest.point_time, true);
+    pub(super) fn take_listed(&mut self, stream: &Stream, History { points, losses }: &History) {
+        self.recorded = unforgotten(losses).copied().collect();
+        if let Some(point) = self.recorded.last().and_then(|latest| latest.last_point(points)) {
+            self.log(stream, point, true);
         }
     }
 
-    /// The stream lacks changes that the complete point of that time has. Its writer has to be confirmed: a former leader lacks changes
+    /// The stream lacks changes that this complete point has. Its writer has to be confirmed: a former leader lacks changes
     /// too. A stream in memory is meant to lose its messages at a restart, so nothing is kept of it.
     pub(super) async fn record(
         &mut self,
         archive: &Archive,
         stream: &Stream,
-        time: Time,
+        point: PointName,
         is_memory: bool,
     ) -> Result<()> {
-        let loss = Loss { point_time: time, forgotten_at: None };
+        let loss = Loss { point_time: point.time, forgotten_at: None };
         if !is_memory && !self.recorded.contains(&loss) {
             archive.put_sealed(&stream.folder.loss(loss), []).await.map_err(|error| {
-                let time = WireTime(Some(time)).text();
+                let time = WireTime(Some(point.date)).text();
                 Error::Failed(format!("it has lost changes that --at {time} has, and that cannot be recorded: {error}"))
             })?;
             self.recorded.push(loss);
         }
-        self.log(stream, time, !is_memory);
+        self.log(stream, point, !is_memory);
         Ok(())
     }
 
@@ -70,12 +70,12 @@ impl Losses {
         Ok(!archive.has(&folder.loss(*oldest)).await?)
     }
 
-    fn log(&mut self, Stream { identity, folder, .. }: &Stream, point_time: Time, is_kept: bool) {
-        if self.logged >= Some(point_time) {
+    fn log(&mut self, Stream { identity, folder, .. }: &Stream, point: PointName, is_kept: bool) {
+        if self.logged >= Some(point.time) {
             return;
         }
-        self.logged = Some(point_time);
-        let (name, time, source) = (describe(identity), WireTime(Some(point_time)).text(), &folder.source);
+        self.logged = Some(point.time);
+        let (name, time, source) = (describe(identity), WireTime(Some(point.date)).text(), &folder.source);
         let until = if is_kept {
             format!("a retention after you delete the stream or run `leat backup forget ARCHIVE --source {source}`")
         } else {
@@ -99,7 +99,7 @@ pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History
 
 /// Those that only the names of points show so far.
 pub(super) fn unrecorded(History { points, losses }: &History) -> impl Iterator<Item = Loss> {
-    let known = HashSet::<Time>::from_iter(losses.iter().filter_map(|loss| loss.last_point(points)));
+    let known = HashSet::<Time>::from_iter(losses.iter().filter_map(|loss| Some(loss.last_point(points)?.time)));
     let times = bypassed(points).into_iter().filter(move |time| !known.contains(time));
     times.map(|point_time| Loss { point_time, forgotten_at: None })
 }

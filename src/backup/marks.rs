@@ -10,6 +10,7 @@ use super::archive::{Archive, History};
 use super::catalog::REQUESTS_MAX;
 use super::confirmation::SKEW_NS;
 use super::context::Context;
+use super::expiry::{Dated, dated};
 use super::export::{Place, Task, ask};
 use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::{Error, Result, losses};
@@ -33,7 +34,8 @@ pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<Fo
         let lost = prevailing(&history.points).pop().filter(|name| name.kind == PointKind::Lost);
         if let Some(lost) = lost {
             // With the same rank it is overruled if the stream has just come back, and has written a point.
-            let mark = PointName { time: calendar().max(lost.time + 1), kind: PointKind::Deleted, ..lost };
+            let mark =
+                PointName { rank: lost.rank, ..PointName::after(Some(lost), calendar(), 0, 0, PointKind::Deleted) };
             archive.put_sealed(&folder.point(mark), []).await?;
         }
         Ok((lost.is_some(), losses::forget(archive, &folder, &history).await?))
@@ -53,25 +55,29 @@ pub(super) async fn last_name(archive: &Archive, folder: &Folder) -> Result<Opti
     Ok(prevailing(&archive.points(folder).await?).pop())
 }
 
-/// Makes sure that the `last` name of a folder is a mark of that kind, and returns that.
+/// Whether it is a deletion that would be kept too long, and is to be marked again.
+pub(super) fn is_dated_ahead(context: &Context, mark: PointName) -> bool {
+    mark.kind == PointKind::Deleted && context.calendar.is_ahead(mark.date)
+}
+
+/// Makes sure that the prevailing `names` of a folder end with a mark of that kind, and returns that.
 pub(super) async fn mark(
     context: &Context,
     folder: &Folder,
-    last: Option<PointName>,
+    mut names: Vec<PointName>,
     kind: PointKind,
     meta_lead: Option<(Place, u64)>,
-) -> Result<PointName> {
-    let archive = &context.archive;
-    let time = context.calendar.now();
+) -> Result<Dated> {
+    let (archive, now, last) = (&context.archive, context.calendar.now(), names.last().copied());
     let rank = confirm(context, meta_lead).await?;
-    if let Some(mark) = last.filter(|name| name.kind == kind) {
-        return Ok(mark);
+    if last.is_none_or(|name| name.kind != kind || is_dated_ahead(context, name)) {
+        let mark = PointName::after(last, now, rank, 2 * SKEW_NS, kind);
+        archive.create_folder(folder).await?;
+        archive.put_sealed(&folder.flag(), []).await?;
+        archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
+        names.push(mark);
     }
-    let mark = PointName::after(last, time, rank, 2 * SKEW_NS, kind);
-    archive.create_folder(folder).await?;
-    archive.put_sealed(&folder.flag(), []).await?;
-    archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
-    Ok(mark)
+    Ok(dated(&names, now).pop().expect("it ends with the mark"))
 }
 
 /// Takes the flag off a folder whose stream `exists`, or that is gone altogether, and ends its mark.
@@ -94,12 +100,12 @@ pub(super) async fn unmark(
     archive.delete(&[folder.flag()]).await
 }
 
-/// Returns the time of the confirmation. A meta leader that has been replaced does not know the latest streams. Without a cluster any
-/// shard may have confirmed the last point, and their times do not go back with the clock.
+/// A meta leader that has been replaced does not know the latest streams. Returns a time that does not go back with the clock, since a
+/// point may be under way that was confirmed before that was set. Without a cluster any shard may have done so.
 async fn confirm(context: &Context, meta_lead: Option<(Place, u64)>) -> Result<Time> {
     let shards = &*context.shards;
     if let Some((place, term)) = meta_lead {
-        return ask(shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await;
+        return Ok(ask(shards, 0, |answer| Task::Confirm(place, Some(term), answer)).await?.time());
     }
     let clocks = try_join_all((0..shards.count()).map(|shard| ask(shards, shard, Task::Clock))).await?;
     Ok(clocks.iter().map(Clock::time).max().expect("a server has shards"))

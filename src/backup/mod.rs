@@ -29,7 +29,8 @@
 //!
 //! Objects never change, and a point is written after all that it names. No conditional write is needed: if two servers write to one
 //! folder, the ranks tell whose points count ([`confirmation`]). A name leaves out a rank that equals its time. MORE is what has to
-//! be known of a point that cannot be read, such as its watermark ([`names::PointName`]). [`object`] has the envelope of all objects.
+//! be known of a point that cannot be read, such as its watermark, and its date if that is before TIME, which never goes back
+//! ([`names::PointName`]). [`object`] has the envelope of all objects.
 //!
 //! Segments are not copied, since they mix streams, differ between replicas, and are rewritten by cleaning.
 

@@ -13,6 +13,8 @@ pub(super) const POINTS: &str = "points";
 pub(super) const DATA: &str = "data";
 pub(super) const FLAG: &str = ".gone";
 const LOSS: &str = ".loss";
+/// These have no hexadecimal digit, with which a watermark may begin.
+const DATE: &str = "_w";
 const OLDEST: &str = "_o";
 const KNOWN_UNTIL: &str = "_k";
 const TIERS: &str = "tiers-";
@@ -45,11 +47,15 @@ pub(crate) struct Folder {
     name: String,
 }
 
+/// The order of the fields is that of the points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PointName {
+    /// Its date, unless that is no later than the time of its predecessor. Other names and objects refer to it by this.
     pub(super) time: Time,
     /// When its writer was last [confirmed](super::confirmation), by the calendar of the cluster.
     pub(super) rank: Time,
+    /// What the calendar of its writer said. Users see this, and expiry goes by it.
+    pub(super) date: Time,
     /// Zero for none.
     pub(super) parent: Time,
     pub(super) kind: PointKind,
@@ -159,8 +165,9 @@ impl Folder {
         let watermark = name.watermark.map(|it| format!("_{:x}-{}", it.series, it.number)).unwrap_or_default();
         let oldest = if name.oldest == 0 { String::new() } else { format!("{OLDEST}{}", name.oldest) };
         let known_until = name.known_until.map(|time| format!("{KNOWN_UNTIL}{time}")).unwrap_or_default();
+        let date = if name.date == name.time { String::new() } else { format!("{DATE}{}", name.date) };
         let kind = name.kind.suffix();
-        format!("{self}/{POINTS}/{:019}-{}{rank}{watermark}{oldest}{known_until}{kind}", name.time, name.parent)
+        format!("{self}/{POINTS}/{:019}-{}{rank}{watermark}{oldest}{known_until}{date}{kind}", name.time, name.parent)
     }
 
     pub(super) fn loss(&self, Loss { point_time, forgotten_at }: Loss) -> String {
@@ -204,15 +211,17 @@ impl PointKind {
 
 impl PointName {
     pub(super) fn new(time: Time, rank: Time, kind: PointKind) -> Self {
-        Self { time, rank, parent: 0, kind, watermark: None, oldest: 0, known_until: None }
+        Self { time, rank, date: time, parent: 0, kind, watermark: None, oldest: 0, known_until: None }
     }
 
     /// One without a parent that follows `last`, whatever the clock of its writer has said. Its rank is raised by `margin_ns`.
-    pub(super) fn after(last: Option<Self>, time: Time, rank: Time, margin_ns: i64, kind: PointKind) -> Self {
+    pub(super) fn after(last: Option<Self>, date: Time, rank: Time, margin_ns: i64, kind: PointKind) -> Self {
         // Behind a rank that is ahead of all clocks, ranks grow by one for each point. A small part of the margin outranks those.
+        // Two first points of writers get the same time and rank there, and their dates decide.
         let lead = 1 + margin_ns / MARGIN_PARTS;
         let (time_min, rank_min) = last.map_or((0, 0), |last| (last.time + 1, last.rank + lead));
-        Self::new(time.min(CLOCK_MAX).max(time_min), (rank.min(CLOCK_MAX) + margin_ns).max(rank_min), kind)
+        let date = date.min(CLOCK_MAX);
+        Self { date, ..Self::new(date.max(time_min), (rank.min(CLOCK_MAX) + margin_ns).max(rank_min), kind) }
     }
 
     /// Its watermark, unless another of `all` points has come as far in that series without knowing of it. Then a restored memory has gone
@@ -227,6 +236,7 @@ impl PointName {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Back, PointKind::Complete];
         let (numbers, kind) = kinds.into_iter().find_map(|kind| Some((name.strip_suffix(kind.suffix())?, kind)))?;
+        let (numbers, date) = split_time(numbers, DATE)?;
         let (numbers, known_until) = split_time(numbers, KNOWN_UNTIL)?;
         let (numbers, oldest) = split_time(numbers, OLDEST)?;
         let (times, watermark) = match numbers.split_once('_') {
@@ -238,15 +248,24 @@ impl PointName {
             [time, parent, rank] => (time, parent, rank),
             _ => return None,
         };
-        Some(Self { time, rank, parent, kind, watermark, oldest: oldest.unwrap_or(0), known_until })
+        Some(Self {
+            time,
+            rank,
+            date: date.unwrap_or(time),
+            parent,
+            kind,
+            watermark,
+            oldest: oldest.unwrap_or(0),
+            known_until,
+        })
     }
 }
 
 impl Loss {
-    /// The time of the last complete one from before it. Somebody else may have deleted its own, or all.
-    pub(super) fn last_point(&self, points: &[PointName]) -> Option<Time> {
+    /// The last complete one from before it. Somebody else may have deleted its own, or all.
+    pub(super) fn last_point(&self, points: &[PointName]) -> Option<PointName> {
         let before = &points[..points.partition_point(|name| name.time <= self.point_time)];
-        before.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time)
+        before.iter().copied().rfind(|name| name.kind == PointKind::Complete)
     }
 
     pub(super) fn has_point(&self, points: &[PointName]) -> bool {
@@ -285,6 +304,15 @@ pub(super) fn prevailing(all: &[PointName]) -> Vec<PointName> {
         name.rank == highest
     };
     all.iter().copied().filter(prevails).collect()
+}
+
+/// How many of the prevailing `names` had been written at that date. Each is the last at its own.
+pub(super) fn count_until(names: &[PointName], at: Time) -> usize {
+    let certain = names.partition_point(|name| name.time <= at);
+    // Behind one that is dated ahead, the dates go on from those before. An earlier date is of a clock that was behind.
+    let since = names[..certain].last().map_or(0, |name| name.time);
+    let last_in = |from| names.iter().rposition(|name| (from..=at).contains(&name.date));
+    last_in(at).map(|last| last + 1).unwrap_or_else(|| last_in(since).map_or(0, |last| last + 1).max(certain))
 }
 
 /// The times of the complete points that a stream has gone on without, among `all` names of its folder.
@@ -339,6 +367,7 @@ mod tests {
         let name = PointName { watermark, oldest: 5, ..PointName::new(20, 20, Partial) };
         check("0000000000000000020-0_ff-12_o5.partial", name);
         check("0000000000000000020-0_ff-12_o5_k15", PointName { kind: Complete, known_until: Some(15), ..name });
+        check("0000000000000000020-0_ff-12_o5_w7.partial", PointName { date: 7, ..name });
         assert_eq!(["20", "20-10-", "20-10-15-5", "20-10.other", "20-10_ff"].map(PointName::parse), [None; 5]);
     }
 
@@ -369,6 +398,16 @@ mod tests {
         let [former, next, mark] =
             [0, 2_000_000, 4_000_000].map(|margin| PointName::after(last, 10, 10, margin, Complete).rank);
         assert!(former + 1000 < next && next + 1000 < mark);
+    }
+
+    #[test]
+    fn a_date_chooses_its_point_behind_one_of_a_wrong_clock() {
+        let mut last = None;
+        let names =
+            [110, 120, 900, 140, 150, 5, 170].map(|date| *last.insert(PointName::after(last, date, date, 0, Complete)));
+        let counts = [100, 110, 125, 145, 165, 175, 900, 999].map(|at| count_until(&names[..5], at));
+        assert_eq!(counts, [0, 1, 2, 4, 5, 5, 3, 5]);
+        assert_eq!([5, 125, 145, 175].map(|at| count_until(&names, at)), [6, 2, 4, 7]);
     }
 
     #[test]

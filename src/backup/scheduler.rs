@@ -291,7 +291,8 @@ impl<'a> Scheduler<'a> {
                 return Ok(false);
             }
         }
-        let samples = bases.max_by_key(|(_, base)| base.name.time).map(|(folder, base)| base.samples(folder));
+        let well_dated = bases.filter(|(_, base)| !self.context.calendar.is_ahead(base.name.date));
+        let samples = well_dated.max_by_key(|(_, base)| base.name.date).map(|(folder, base)| base.samples(folder));
         // The folder of one stream may refuse that, which must not stop the others.
         Ok(!matches!(self.context.archive.find_missing(samples.unwrap_or_default()).await, Ok(Some(_))))
     }

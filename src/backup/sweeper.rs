@@ -15,11 +15,11 @@ use futures_util::{StreamExt as _, stream};
 use super::archive::{Archive, Folders};
 use super::catalog::REQUESTS_MAX;
 use super::context::Context;
+use super::expiry::Dated;
 use super::export::{self, Place};
-use super::marks::{delete, last_name, mark, unmark};
-use super::names::{Folder, PointKind, PointName, Source};
+use super::marks::{delete, is_dated_ahead, last_name, mark, unmark};
+use super::names::{Folder, PointKind, PointName, Source, prevailing};
 use super::{Error, Result};
-use crate::base::clock::Time;
 
 /// After a change. The second finds a stream that no round has seen, and whose first point was under way when it was deleted.
 const LISTINGS: u8 = 2;
@@ -50,7 +50,7 @@ pub(super) struct Sweeper {
     reviews_lost: bool,
     suspects: BTreeMap<Folder, Suspect>,
     /// With their marks.
-    gone: BTreeMap<Folder, PointName>,
+    gone: BTreeMap<Folder, Dated>,
     /// They have a flag, and their streams exist or they are gone altogether.
     to_unmark: Vec<Folder>,
 }
@@ -74,17 +74,20 @@ impl Sweeper {
 
     /// The folders of lost streams.
     pub(super) fn lost(&self) -> impl Iterator<Item = &Folder> {
-        self.gone.iter().filter(|(_, mark)| mark.kind == PointKind::Lost).map(|(folder, _)| folder)
+        self.gone.iter().filter(|(_, mark)| mark.name.kind == PointKind::Lost).map(|(folder, _)| folder)
     }
 
-    /// Whether a folder is to be deleted.
+    /// Whether a folder is to be deleted, or marked again.
     pub(super) fn has_expired(&self, context: &Context) -> bool {
-        self.expired(context.calendar.cutoff()).next().is_some()
+        self.expired(context).next().is_some()
     }
 
-    fn expired(&self, cutoff: Time) -> impl Iterator<Item = &Folder> {
-        let deleted = self.gone.iter().filter(|(_, mark)| mark.kind == PointKind::Deleted);
-        deleted.filter(move |(_, mark)| mark.time <= cutoff).map(|(folder, _)| folder)
+    fn expired(&self, context: &Context) -> impl Iterator<Item = &Folder> {
+        let cutoff = context.calendar.cutoff();
+        let deleted = self.gone.iter().filter(|(_, mark)| mark.name.kind == PointKind::Deleted);
+        deleted
+            .filter(move |(_, mark)| mark.since <= cutoff || is_dated_ahead(context, mark.name))
+            .map(|(folder, _)| folder)
     }
 
     /// Makes no request unless the existing streams have lately been replaced, a folder expires, or a stream is lost.
@@ -108,7 +111,7 @@ impl Sweeper {
     /// The operator forgets all at once, so one tells of the others.
     async fn look_at_one_lost(&mut self, archive: &Archive) -> Result<()> {
         if let Some(folder) = fastrand::choice(Vec::from_iter(self.lost()))
-            && last_name(archive, folder).await? != Some(self.gone[folder])
+            && last_name(archive, folder).await? != Some(self.gone[folder].name)
         {
             (self.listings_due, self.reviews_lost) = (self.listings_due.max(1), true);
         }
@@ -132,15 +135,16 @@ impl Sweeper {
         let meta = meta_lead.map(|(place, _)| place);
         let recorded = if due.is_empty() { HashSet::new() } else { export::deletions(&*context.shards, meta).await? };
         let each = async |(folder, was_seen): (Folder, bool)| -> Result<_> {
-            let last = last_name(archive, &folder).await?;
+            let names = prevailing(&archive.points(&folder).await?);
+            let last = names.last().copied();
             // A cluster drops what restored volumes have caught unfinished, and tiering lists no stream without a policy or objects.
             let is_deleted = was_seen && meta.is_none() && !folder.source.is_of_tiers
                 || last.is_some_and(|name| name.kind == PointKind::Deleted)
                 || recorded.contains(&folder.deletion())
                 || has_nothing_to_keep(archive, &folder, last, meta.is_some()).await?;
             let kind = if is_deleted { PointKind::Deleted } else { PointKind::Lost };
-            let mark = mark(context, &folder, last, kind, meta_lead).await?;
-            if is_deleted && !was_seen && Some(mark) != last {
+            let mark = mark(context, &folder, names, kind, meta_lead).await?;
+            if is_deleted && !was_seen && Some(mark.name) != last {
                 tracing::info!("The stream of {folder} is gone; it counts as deleted, and expires after the retention");
             }
             Ok((folder, mark))
@@ -160,20 +164,20 @@ impl Sweeper {
 
     async fn delete_expired(&mut self, context: &Context, meta_lead: Option<(Place, u64)>) -> Result<()> {
         let cutoff = context.calendar.cutoff();
-        let expired = Vec::from_iter(self.expired(cutoff).take(DELETIONS_MAX).cloned());
+        let expired = Vec::from_iter(self.expired(context).take(DELETIONS_MAX).cloned());
         let each = async |folder| -> Result<_> {
             // A restored volume may have brought it back for a while, under another meta leader.
-            let last = last_name(&context.archive, &folder).await?;
-            let mark = mark(context, &folder, last, PointKind::Deleted, meta_lead).await?;
-            if mark.time <= cutoff {
-                delete(&context.archive, &folder, mark).await?;
+            let names = prevailing(&context.archive.points(&folder).await?);
+            let mark = mark(context, &folder, names, PointKind::Deleted, meta_lead).await?;
+            if mark.since <= cutoff {
+                delete(&context.archive, &folder, mark.name).await?;
             }
             Ok((folder, mark))
         };
         let (mut outcomes, mut failure) = (stream::iter(expired).map(each).buffer_unordered(REQUESTS_MAX), None);
         while let Some(outcome) = outcomes.next().await {
             match outcome {
-                Ok((folder, mark)) if mark.time <= cutoff => _ = self.gone.remove(&folder),
+                Ok((folder, mark)) if mark.since <= cutoff => _ = self.gone.remove(&folder),
                 Ok((folder, mark)) => _ = self.gone.insert(folder, mark),
                 Err(error) => failure = Some(error),
             }
@@ -188,8 +192,8 @@ impl Sweeper {
         }
         if self.listings_due > 0 {
             // An archive that was set back lacks the latest mark, and the next one would hide that.
-            if let Some((folder, mark)) = self.gone.iter().max_by_key(|(_, mark)| mark.time)
-                && archive.has(&folder.point(*mark)).await == Ok(false)
+            if let Some((folder, mark)) = self.gone.iter().max_by_key(|(_, mark)| mark.since)
+                && archive.has(&folder.point(mark.name)).await == Ok(false)
             {
                 context.is_doubted.set(true);
                 self.gone.clear();
@@ -198,12 +202,12 @@ impl Sweeper {
             let folders = HashSet::<Folder>::from_iter(all);
             self.to_unmark = marked.into_iter().filter(|it| existing.contains(it) || !folders.contains(it)).collect();
             // The operator may have removed one.
-            self.gone.retain(|folder, mark| mark.kind == PointKind::Deleted || folders.contains(folder));
+            self.gone.retain(|folder, mark| mark.name.kind == PointKind::Deleted || folders.contains(folder));
             // The first point of a backup may still be under way. Most streams have no tier.
             let deleted = self.existed.iter().filter(|folder| !source.is_of_tiers || folders.contains(folder));
             let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
             let reviews_lost = std::mem::take(&mut self.reviews_lost);
-            let is_final = |mark: &PointName| mark.kind == PointKind::Deleted || !reviews_lost;
+            let is_final = |mark: &Dated| mark.name.kind == PointKind::Deleted || !reviews_lost;
             let is_settled = |it| existing.contains(it) || self.gone.get(it).is_some_and(is_final);
             for (folder, due) in all.filter(|(folder, _)| !is_settled(*folder)) {
                 let suspect = Suspect { due, covered: self.round_at, was_seen: self.existed.contains(folder) };

@@ -25,7 +25,6 @@ use super::proof::{Proof, Watermarker};
 use super::uploads::{Added, Uploads};
 use super::{Error, Result, expiry};
 use crate::base::clock::Time;
-use crate::jetstream::api::time::WireTime;
 use crate::storage::shared::{Identity, Item};
 use crate::storage::store::{Hold, Watermark};
 use crate::storage::stream::Live;
@@ -48,8 +47,8 @@ pub(super) struct Chain {
     pub(super) is_loaded: bool,
     /// The last name that prevails among its points.
     newest: Option<PointName>,
-    /// The time of the last complete one.
-    complete_at: Option<Time>,
+    /// The last complete one.
+    last_complete: Option<PointName>,
     /// The time of its last listing, or of its last complete point since: see [`PointName::known_until`].
     known_until: Time,
     /// It has written a confirmed point since the stream has come to be served here.
@@ -83,7 +82,7 @@ pub(super) struct Written {
 /// What a point begins with.
 struct Draft {
     capture: Capture,
-    time: Time,
+    date: Time,
     /// The chunks of the base that are not to be written again.
     kept: Vec<Chunk>,
     /// The stream lacks changes that the last point has.
@@ -125,27 +124,28 @@ impl Chain {
         }
         self.newest = names.last().copied();
         self.known_until = self.newest.map_or(0, |name| name.time + 1).max(listed_at) + self.skew();
-        self.complete_at = names.iter().rfind(|name| name.kind == PointKind::Complete).map(|name| name.time);
-        self.losses.take_listed(stream, &history.losses);
+        self.last_complete = names.iter().copied().rfind(|name| name.kind == PointKind::Complete);
+        self.losses.take_listed(stream, &history);
         let is_memory = self.base.as_ref().is_some_and(|base| base.point.is_memory);
-        for loss in bypassed {
-            self.losses.record(&context.archive, stream, loss.point_time, is_memory).await?;
+        for point in bypassed.iter().filter_map(|loss| loss.last_point(&history.points)) {
+            self.losses.record(&context.archive, stream, point, is_memory).await?;
         }
         self.before_loss = self.before_loss.max(last_lost);
+        let names = expiry::dated(&names, context.calendar.now());
         (self.expires_at, self.is_loaded) =
             (expiry::next(&names, &history.losses, context.calendar.retention_ns), true);
         Ok(())
     }
 
-    /// Whether its next point needs no listing. That holds only behind a complete, confirmed point of its own with a right date and rank.
-    /// Such a point keeps its objects, outranks former writers, and shows which points were [bypassed](super::names::bypassed).
+    /// Whether its next point needs no listing. That holds only behind a complete, confirmed point of its own whose time and rank are not
+    /// ahead. Such a point keeps its objects, outranks former writers, and shows which points were [bypassed](super::names::bypassed).
     pub(super) fn is_established(&self, context: &Context) -> bool {
         let is_final = |base: &&Base| base.name.kind == PointKind::Complete && !base.point.is_unconfirmed;
         let is_past = self.base.as_ref().filter(is_final).is_some_and(|base| base.name.time <= context.calendar.now());
         self.has_taken_over && is_past && !self.is_ranked_ahead(context)
     }
 
-    /// Then ranks do not tell the order of confirmations, and a late upload may overrule its last point.
+    /// Then a late upload that was confirmed by the wrong clock may overrule its last point.
     pub(super) fn is_ranked_ahead(&self, context: &Context) -> bool {
         self.newest.is_some_and(|name| context.calendar.is_ahead(name.rank))
     }
@@ -188,10 +188,6 @@ impl Chain {
         self.may_have_lost = self.base.as_ref().is_none_or(Base::is_doubtful);
         if self.has_former_key && self.logged.insert(name.time) {
             tracing::info!("Backup: {} is written anew, for another key", describe(identity));
-        }
-        if context.calendar.is_ahead(name.time) && self.logged.insert(name.time) {
-            let (stream, time) = (describe(identity), WireTime(Some(name.time)).text());
-            tracing::warn!("Backup: the last point of {stream} is dated {time}; its next points get that date too");
         }
         Ok(())
     }
@@ -283,9 +279,9 @@ impl Chain {
         }
         let begun = Instant::now();
         let last = self.base.as_ref().map(|base| base.name).or(self.unreadable);
-        let Draft { capture, time, kept, has_lost } = self.draft(context, stream, may_merge).await?;
+        let Draft { capture, date, kept, has_lost } = self.draft(context, stream, may_merge).await?;
         self.may_have_lost = has_lost;
-        let proposal = self.watermarker.propose(&capture, time);
+        let proposal = self.watermarker.propose(&capture, date);
         let Capture { metadata, state, live, hold, is_memory, .. } = capture;
         let Metadata { description, fingerprint, items_fingerprint, holder, .. } = metadata;
         let own = self.base.as_ref().filter(|base| base.point.holder == holder && Some(base.name) == self.newest);
@@ -296,7 +292,7 @@ impl Chain {
         if is_late && last_name(archive, folder).await? != self.newest {
             return Err(Error::Gone);
         }
-        let mut name = PointName::after(self.newest, time, confirmed_at.unwrap_or(0), self.skew(), PointKind::Partial);
+        let mut name = PointName::after(self.newest, date, confirmed_at.unwrap_or(0), self.skew(), PointKind::Partial);
         name.watermark = Some(proposal.watermark);
         if let Some(parent) = own.filter(|_| confirmed_at.is_none()) {
             if self.archived_fingerprint() == Some(fingerprint) {
@@ -304,9 +300,9 @@ impl Chain {
             }
             name.rank = parent.rank;
         }
-        if let Some(lost_at) = self.complete_at.filter(|_| has_lost) {
-            self.losses.record(archive, stream, lost_at, is_memory).await?;
-            self.before_loss = Some(lost_at);
+        if let Some(lost) = self.last_complete.filter(|_| has_lost) {
+            self.losses.record(archive, stream, lost, is_memory).await?;
+            self.before_loss = Some(lost.time);
         }
         self.may_have_lost = false;
         let (time, shards, &Stream { shard, place, .. }) = (name.time, &*context.shards, stream);
@@ -340,7 +336,7 @@ impl Chain {
             archive.create_folder(folder).await?;
         }
         if self.newest.is_none() && (live.messages() > 0 || items.peek().is_some()) {
-            let empty = *partial.insert(PointName { time: time - 1, ..name });
+            let empty = *partial.insert(PointName { time: time - 1, date: time - 1, ..name });
             archive.put(&folder.source, &folder.point(empty), point.encode_to_vec()).await?;
         }
         // Not before that, or an archive that takes nothing would get a series at each start.
@@ -366,11 +362,11 @@ impl Chain {
         }
         if is_complete && self.newest.is_some() {
             self.expires_at =
-                self.expires_at.into_iter().chain([expiry::due(time, context.calendar.retention_ns)]).min();
+                self.expires_at.into_iter().chain([expiry::due(date, context.calendar.retention_ns)]).min();
         }
         self.has_taken_over |= confirmed_at.is_some();
         if is_complete {
-            (self.complete_at, self.known_until) = (Some(time), time);
+            (self.last_complete, self.known_until) = (Some(name), time);
             self.logged.clear();
         }
         (self.newest, self.base, self.wants_full) = (Some(name), Some(Base::written(name, point, live, proof)), false);
@@ -383,7 +379,7 @@ impl Chain {
         archive.put(&folder.source, &folder.point(name), point.encode_to_vec()).await?;
         if name.kind == PointKind::Complete {
             // If this server was held up for the retention, the next writer may have let any of them expire.
-            let is_recent = || context.calendar.is_recent(name.time);
+            let is_recent = || context.calendar.is_recent(name.date);
             let parent = self.base.as_ref().map(|base| folder.point(base.name));
             let missing =
                 archive.find_missing(point.samples(folder).into_iter().chain(parent.clone()).collect()).await?;
@@ -462,13 +458,13 @@ impl Chain {
                 None => point.chunks.clone(),
             };
             let after = missing(&kept, live).next().map_or(live.last(), |seqs| seqs.start() - 1);
-            let (capture, time) = capture(after, base.anchor_query()).await?;
+            let (capture, date) = capture(after, base.anchor_query()).await?;
             let follows = base.leads_to(context, &stream.folder, &capture).await;
             has_lost = base.has_lost(&follows, &capture);
             // Damage may come before a second capture.
             proof = Some(Proof::DamageRemovals(capture.metadata.damage_removals));
             match follows {
-                Ok(true) if !self.has_former_key => return Ok(Draft { capture, time, kept, has_lost }),
+                Ok(true) if !self.has_former_key => return Ok(Draft { capture, date, kept, has_lost }),
                 Ok(_) => {}
                 Err(Error::Gone) => return Err(Error::Gone),
                 Err(error @ Error::Failed(_)) if !self.wants_full && !self.has_former_key => return Err(error),
@@ -476,9 +472,9 @@ impl Chain {
             }
         }
         (self.base, self.has_former_key) = (None, false);
-        let (capture, time) = capture(0, AnchorQuery::default()).await?;
+        let (capture, date) = capture(0, AnchorQuery::default()).await?;
         has_lost |= proof.is_some_and(|proof| !proof.holds(&capture.metadata));
-        Ok(Draft { capture, time, kept: Vec::new(), has_lost })
+        Ok(Draft { capture, date, kept: Vec::new(), has_lost })
     }
 }
 

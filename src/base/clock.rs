@@ -292,6 +292,12 @@ impl Clock {
         self.time
     }
 
+    /// What the calendar said. Unlike the label, that goes back when it is set.
+    #[must_use]
+    pub(crate) fn calendar(&self) -> Time {
+        self.calendar
+    }
+
     /// When that label was given, as far as this clock was there; else by what the calendar said at the start.
     #[must_use]
     pub(crate) fn tick_of(&self, time: Time) -> Tick {

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use jiff::Timestamp;
 use serde_json::json;
 
 use super::losses::await_streams_with_losses;
@@ -37,7 +38,6 @@ fn a_clock_that_is_set_by_more_than_the_retention_lets_nothing_expire() {
         }
         assert!(objects.iter().all(|path| path.exists()), "{objects:?}");
         assert_eq!(archive.restored("--stream S").contents("S"), origin.contents("S"));
-        assert!(origin.server.stderr().contains("its next points get that date too"));
     }
 }
 
@@ -52,6 +52,68 @@ fn points_expire_again_a_retention_after_the_clock_was_set_forward() {
         back_up(&origin.server);
     }
     wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
+}
+
+#[test]
+fn points_behind_one_that_is_dated_ahead_are_chosen_by_their_own_dates() {
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(0));
+    let mut origin = Origin::start_by(&clock, &archive, "");
+    origin.create("S", &json!({}));
+    let points = [0, MONTH, 0, -MONTH, 0].map(|offset| {
+        clock.set_ahead_by(offset);
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+        (archive.entry("S")["time"].as_str().unwrap().to_owned(), Timestamp::now(), origin.contents("S"))
+    });
+    for (date, _, contents) in &points {
+        assert_eq!(archive.restored(&format!("--at {date}")).contents("S"), *contents);
+    }
+    for (_, moment, contents) in points.iter().step_by(2) {
+        assert_eq!(archive.restored(&format!("--at {moment}")).contents("S"), *contents);
+    }
+}
+
+#[test]
+fn what_was_dated_ahead_expires_once_the_clock_is_right() {
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(MONTH));
+    let mut origin = Origin::start_by(&clock, &archive, "");
+    for stream in ["S", "EARLY", "LATE"] {
+        origin.create(stream, &json!({}));
+        origin.fill(stream, 1, 10);
+    }
+    back_up(&origin.server);
+    origin.api.expect("STREAM.DELETE.EARLY", &json!({}));
+    back_up(&origin.server);
+    clock.set_ahead_by(0);
+    origin.api.expect("STREAM.DELETE.LATE", &json!({}));
+    origin.fill("S", 1, 10);
+    origin.config.reload(&origin.server, &Origin::text(&archive, "interval: 100ms, retention: 1s"));
+    back_up(&origin.server);
+    wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
+    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+}
+
+#[test]
+fn what_was_dated_back_lets_nothing_expire_after_a_restart() {
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(0));
+    let mut origin = Origin::start_by(&clock, &archive, "");
+    for stream in ["S", "EARLY", "LATE"] {
+        origin.create(stream, &json!({}));
+        origin.fill(stream, 1, 10);
+    }
+    back_up(&origin.server);
+    origin.api.expect("STREAM.DELETE.EARLY", &json!({}));
+    back_up(&origin.server);
+    let objects = archive.objects("data");
+    clock.set_ahead_by(-MONTH);
+    origin.api.expect("STREAM.PURGE.S", &json!({}));
+    origin.api.expect("STREAM.DELETE.LATE", &json!({}));
+    back_up(&origin.server);
+    origin.server.kill();
+    clock.set_ahead_by(0);
+    origin.restart();
+    back_up(&origin.server);
+    assert!(objects.len() >= 3 && objects.iter().all(|path| path.exists()), "{objects:?}");
 }
 
 #[test]
@@ -78,22 +140,47 @@ fn a_restored_volume_is_noticed_although_all_new_messages_get_one_time() {
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
 }
 
+/// Lets the next point land only behind the first one of the next start, by the right clock.
+fn upload_late(archive: &Archive, origin: &mut Origin, clock: &FakeClock) {
+    let (earlier, away) = (archive.objects("points"), archive.dir.path().join("away"));
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    origin.server.kill();
+    let late = archive.objects("points").into_iter().find(|path| !earlier.contains(path)).expect("a point");
+    fs::rename(&late, &away).expect("it is there");
+    clock.set_ahead_by(0);
+    origin.restart();
+    origin.fill("S", 1, 10);
+    back_up(&origin.server);
+    fs::rename(away, late).expect("it is there");
+}
+
 #[test]
-fn a_late_upload_that_passes_for_the_latest_point_is_replaced() {
+fn a_late_upload_is_passed_over_behind_a_point_that_is_dated_ahead() {
     let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(MONTH));
     let mut origin = Origin::start_by(&clock, &archive, "");
     origin.create("S", &json!({}));
     back_up(&origin.server);
     clock.set_ahead_by(0);
-    origin.fill("S", 1, 10);
     back_up(&origin.server);
-    origin.server.kill();
-    let (late, away) = (archive.objects("points").pop().unwrap(), archive.dir.path().join("away"));
-    fs::rename(&late, &away).unwrap();
-    origin.restart();
-    origin.fill("S", 1, 10);
+    for is_first_of_its_writer in [false, true, true, true] {
+        if is_first_of_its_writer {
+            origin.server.kill();
+            origin.restart();
+            back_up(&origin.server);
+        }
+        upload_late(&archive, &mut origin, &clock);
+        assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+    }
+}
+
+#[test]
+fn a_late_upload_that_is_dated_ahead_is_replaced() {
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(MONTH));
+    let mut origin = Origin::start_by(&clock, &archive, "");
+    origin.create("S", &json!({}));
     back_up(&origin.server);
-    fs::rename(away, late).unwrap();
+    upload_late(&archive, &mut origin, &clock);
     back_up(&origin.server);
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
 }
@@ -113,7 +200,7 @@ fn one_wrong_clock_in_a_cluster_dates_no_point() {
     cluster[leader].await_stderr("goes by the clocks of the other servers");
     back_up(&cluster[0]);
     let entry = archive.entry("S");
-    let time = entry["time"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
-    assert!(entry["messages"] == 1 && time <= jiff::Timestamp::now() + TIMEOUT, "{entry}");
+    let time = entry["time"].as_str().unwrap().parse::<Timestamp>().unwrap();
+    assert!(entry["messages"] == 1 && time <= Timestamp::now() + TIMEOUT, "{entry}");
     assert_eq!(entry["before_losses"], json!([]));
 }

@@ -19,7 +19,7 @@ pub(super) async fn restore_all(
     all: &[&Found],
     progress: &Progress,
 ) -> Result<()> {
-    let Some(latest) = all.iter().max_by_key(|found| found.time) else { return Ok(()) };
+    let Some(latest) = all.iter().max_by_key(|found| found.date()) else { return Ok(()) };
     let mut logs = store.channels(&latest.point.account)?;
     for found in all {
         let outcome = if logs.has(&found.point.name) {
@@ -53,7 +53,7 @@ async fn restore(log: &mut ChannelLog, archive: &Rc<Archive>, found: &Found, pro
     }
     if found.live.last() > 0 && !found.live.contains(found.live.last()) {
         // Numbers of messages that are gone are not given again.
-        let last = Stamp { seq: found.live.last(), time: found.point.last_time.unwrap_or(found.time) };
+        let last = Stamp { seq: found.live.last(), time: found.point.last_time.unwrap_or(found.date()) };
         log.store(of, &Inbound { unwanted: true, numbering: Numbering::Restored(last), ..Inbound::default() })?;
     }
     log.end(&found.point.name, of, &groups)?;

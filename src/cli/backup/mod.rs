@@ -98,7 +98,7 @@ impl Progress {
                 0 => "its first backup is not complete".to_owned(),
                 _ => format!("it has no point before {}", text(found.first_time)),
             };
-            let other = others.map(|other| other.time).max();
+            let other = others.map(|other| other.date()).max();
             let other = other.map(|time| format!("; --at {} has another stream of that name", text(time)));
             progress.fail(&format!("{}: {why}{}", title(found), other.unwrap_or_default()));
         }

@@ -27,7 +27,7 @@ pub(super) fn choose<'a>(catalog: &'a Catalog, choice: &Choice) -> Result<(Vec<&
         }
         for other in others {
             let is_original = other.point.created == holder.point.created;
-            if other.time > holder.point.made_at() || other.standing != Standing::Deleted && !is_original {
+            if other.date() > holder.point.made_at() || other.standing != Standing::Deleted && !is_original {
                 // It has not simply come before the holder: a volume was restored, or it was lost.
                 leave_out_namesake(other);
             } else if !is_original {
@@ -69,7 +69,7 @@ fn check_sources(catalog: &Catalog, choice: &Choice) -> Result<()> {
 }
 
 fn leave_out_namesake(found: &Found) {
-    leave_out(&format!("{}: another stream of that name, which --at {} has", title(found), text(found.time)));
+    leave_out(&format!("{}: another stream of that name, which --at {} has", title(found), text(found.date())));
 }
 
 fn leave_out(what: &str) {

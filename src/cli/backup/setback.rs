@@ -78,7 +78,7 @@ impl<'a> Setbacks<'a> {
             takers => format!("; {takers} lacks messages that had left it before its earliest point"),
         };
         let Some(Rewound { items, last_seq, all }) = &search.rewound else { return Ok((None, remark)) };
-        let time = WireTime(Some(items.time)).text();
+        let time = WireTime(Some(items.date())).text();
         let consumers = consumers_of(archive, items).await.map_err(alone)?;
         let has_room = !search.has_lost_messages || is_within_limits(archive, all).await.map_err(alone)?;
         let remark =
@@ -108,7 +108,7 @@ impl<'a> Search<'a> {
             if is_met(&reached.point) {
                 break;
             }
-            match rewind(archive, all, reached.time, is_met).await {
+            match rewind(archive, all, reached, is_met).await {
                 Ok(Some(rewound)) if is_met(&rewound.items.point) => self.rewound = Some(rewound),
                 Ok(earliest) => {
                     self.hopeless.extend(ties.unmet(&earliest.as_ref().map_or(reached, |it| &it.items).point).cloned())
@@ -117,7 +117,7 @@ impl<'a> Search<'a> {
             }
         }
         if let Some(rewound) = self.rewound.as_ref().filter(|_| self.has_lost_messages) {
-            ties.set_back(found, rewound.items.time, rewound.last_seq);
+            ties.set_back(found, rewound.items.date(), rewound.last_seq);
         }
     }
 }

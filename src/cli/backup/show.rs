@@ -29,7 +29,7 @@ pub(super) fn summary(found: &Found) -> String {
         "{}, {}, as of {}",
         count(found.live.messages(), "message"),
         HumanBytes(found.point.bytes),
-        text(found.time)
+        text(found.date())
     )
 }
 
@@ -37,7 +37,7 @@ pub(super) fn summary(found: &Found) -> String {
 pub(super) fn loss(found: &Found) -> String {
     let later = found.precedes_loss.then(|| "; it has lost changes after this point".to_owned());
     let earlier =
-        found.before_losses.iter().map(|time| format!("; it has lost changes, which --at {} still has", text(*time)));
+        found.dates_before_losses().map(|time| format!("; it has lost changes, which --at {} still has", text(time)));
     later.into_iter().chain(earlier).collect()
 }
 
@@ -46,10 +46,10 @@ pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
         let line = if as_json {
             let entry = json!({
                 "source": folder.source.to_string(), "account": point.account, "stream": point.name,
-                "messages": live.messages(), "bytes": point.bytes, "last_seq": live.last(), "time": text(found.time),
+                "messages": live.messages(), "bytes": point.bytes, "last_seq": live.last(), "time": text(found.date()),
                 "points": found.points, "first_time": text(found.first_time),
                 "deleted": found.standing == Standing::Deleted, "lost": found.standing == Standing::Lost,
-                "before_losses": Vec::from_iter(found.before_losses.iter().copied().map(text)),
+                "before_losses": Vec::from_iter(found.dates_before_losses().map(text)),
             });
             entry.to_string()
         } else {

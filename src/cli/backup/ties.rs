@@ -84,7 +84,8 @@ impl<'a> Ties<'a> {
     /// The ties of a point with streams that lack what it has given them.
     pub(super) fn unmet<'b>(&self, point: &'b Point) -> impl Iterator<Item = &'b Tie> {
         let is_behind = |tie: &Tie, taker: &Found| {
-            let (time, last_seq) = self.set_back.get(&*tie.stream).copied().unwrap_or((taker.time, taker.live.last()));
+            let (time, last_seq) =
+                self.set_back.get(&*tie.stream).copied().unwrap_or((taker.date(), taker.live.last()));
             last_seq < tie.seq && time < tie.time + CLOCK_SKEW_NS
         };
         given(point).filter(move |tie| self.other(tie).is_some_and(|taker| is_behind(tie, taker)))

@@ -81,7 +81,7 @@ impl Session<'_, '_> {
         let assignment = self.draft.directory.find(&stream.account, &stream.name);
         let is_assigned = assignment.is_some_and(|it| it.number == stream.id && it.servers.contains(&from));
         let verdict = if is_assigned {
-            AssignmentVerdict::Assigned { at: self.context.now.time() }
+            AssignmentVerdict::Assigned { at: self.context.now.calendar() }
         } else {
             AssignmentVerdict::NotAssigned
         };

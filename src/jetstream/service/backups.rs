@@ -41,7 +41,7 @@ impl JetStream {
         let is_standalone = self.is_standalone();
         match self.cluster.as_mut().filter(|_| !is_standalone) {
             Some(cluster) => cluster.check_assignment(stream, answer),
-            None => _ = answer.send(AssignmentVerdict::Assigned { at: now.time() }),
+            None => _ = answer.send(AssignmentVerdict::Assigned { at: now.calendar() }),
         }
     }
 

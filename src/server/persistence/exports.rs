@@ -65,9 +65,9 @@ enum Job {
 #[derive(Debug)]
 struct Confirming {
     term: u64,
-    asked_at: Time,
+    asked_at: Clock,
     pending: Option<Pending>,
-    answer: Answer<Time>,
+    answer: Answer<Clock>,
 }
 
 #[derive(Debug)]
@@ -138,10 +138,10 @@ impl Exports {
             Task::Confirm(place, None, answer) => {
                 let is_served =
                     services.identify(place).is_some() && services.logs[place.log].groups.term(place.of).is_none();
-                let _ = answer.send(is_served.then(|| services.now.time()).ok_or(Error::Gone));
+                let _ = answer.send(is_served.then(|| services.now.clone()).ok_or(Error::Gone));
             }
             Task::Confirm(place, Some(term), answer) => {
-                let job = Confirming { term, asked_at: services.now.time(), pending: None, answer };
+                let job = Confirming { term, asked_at: services.now.clone(), pending: None, answer };
                 self.jobs.push_back((place, Job::Confirm(job)));
             }
             Task::CheckAssignment(identity, answer) => match &mut services.jetstream {
