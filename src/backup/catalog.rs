@@ -43,6 +43,8 @@ pub(crate) struct Found {
     pub(super) before_losses: Vec<PointName>,
     /// It has lost changes of this point later. The points that came next may have expired.
     pub(crate) precedes_loss: bool,
+    /// The date of the point to choose instead, if this one is dated back and not its predecessors ahead. Nothing tells which.
+    pub(crate) if_dated_back: Option<Time>,
     pub(crate) standing: Standing,
     /// The last time up to the chosen one at which it is known to have been there.
     pub(super) seen_at: Time,
@@ -107,6 +109,8 @@ impl Found {
         if names.is_empty() && !archive.data_names(folder).await?.is_empty() {
             return Err(Error::Missing(format!("{folder}/{POINTS}")));
         }
+        // A deletion is marked again only for its expiry, and perhaps by a clock that is behind.
+        names.dedup_by(|next, name| [name.kind, next.kind] == [PointKind::Deleted; 2]);
         let until = &names[..count_until(&names, at)];
         let (last_kind, count) =
             (until.last().map(|name| name.kind), until.iter().filter(|name| !name.kind.is_mark()).count());
@@ -129,11 +133,13 @@ impl Found {
         let before = earlier.iter().rev().filter(is_complete).filter(|it| it.time < name.time);
         let before_losses = before.filter(|it| lost_at.contains(&it.time) || point.before_loss == Some(it.time));
         let before_losses = before_losses.copied().collect();
+        let certain = earlier.iter().rfind(|it| is_complete(it) && it.time <= at);
         Ok((seen_at <= at).then(|| Self {
             folder: folder.clone(),
             name,
             before_losses,
             precedes_loss: lost_at.contains(&name.time),
+            if_dated_back: certain.filter(|_| name.date < at && at < name.time).map(|it| it.date),
             point,
             live,
             first_time,

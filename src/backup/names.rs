@@ -310,7 +310,7 @@ pub(super) fn prevailing(all: &[PointName]) -> Vec<PointName> {
 pub(super) fn count_until(names: &[PointName], at: Time) -> usize {
     let certain = names.partition_point(|name| name.time <= at);
     // Behind one that is dated ahead, the dates go on from those before. An earlier date is of a clock that was behind.
-    let since = names[..certain].last().map_or(0, |name| name.time);
+    let since = names[..certain].last().map_or(0, |name| name.date);
     let last_in = |from| names.iter().rposition(|name| (from..=at).contains(&name.date));
     last_in(at).map(|last| last + 1).unwrap_or_else(|| last_in(since).map_or(0, |last| last + 1).max(certain))
 }
@@ -372,6 +372,16 @@ mod tests {
     }
 
     #[test]
+    fn no_watermark_passes_for_another_part_of_a_name() {
+        let folder = Folder::new(&Source::new(Protocol::JetStream, &[1; 8]), "A", "S", 1);
+        for series in 0..16 {
+            let name =
+                PointName { watermark: Some(Watermark { series, number: 1 }), ..PointName::new(20, 20, Complete) };
+            assert_eq!(PointName::parse(folder.point(name).rsplit('/').next().unwrap()), Some(name));
+        }
+    }
+
+    #[test]
     fn the_names_of_losses_are_fixed_and_pass_for_no_point() {
         let folder = Folder::new(&Source::new(Protocol::JetStream, &[1; 8]), "A", "S", 1);
         for (text, forgotten_at) in [("0000000000000000020.loss", None), ("0000000000000000020-30.loss", Some(30))] {
@@ -408,6 +418,8 @@ mod tests {
         let counts = [100, 110, 125, 145, 165, 175, 900, 999].map(|at| count_until(&names[..5], at));
         assert_eq!(counts, [0, 1, 2, 4, 5, 5, 3, 5]);
         assert_eq!([5, 125, 145, 175].map(|at| count_until(&names, at)), [6, 2, 4, 7]);
+        let later = [2000, 180].map(|date| *last.insert(PointName::after(last, date, date, 0, Complete)));
+        assert_eq!(count_until(&[&names[..], &later].concat(), 1000), 9);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Clocks that are wrong, and are set while their servers run.
 
 use std::fs;
+use std::path::PathBuf;
 
 use jiff::Timestamp;
 use serde_json::json;
@@ -71,6 +72,29 @@ fn points_behind_one_that_is_dated_ahead_are_chosen_by_their_own_dates() {
     for (_, moment, contents) in points.iter().step_by(2) {
         assert_eq!(archive.restored(&format!("--at {moment}")).contents("S"), *contents);
     }
+}
+
+#[test]
+fn a_clock_that_was_behind_moves_no_deletion_and_a_doubtful_choice_is_named() {
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(-MONTH));
+    let mut origin = Origin::start_by(&clock, &archive, "");
+    for stream in ["S", "DELETED"] {
+        origin.create(stream, &json!({}));
+        origin.fill(stream, 1, 10);
+    }
+    back_up(&origin.server);
+    let (first, moment) = (archive.entry("S")["time"].clone(), Timestamp::now());
+    clock.set_ahead_by(0);
+    origin.api.expect("STREAM.DELETE.DELETED", &json!({}));
+    for offset in [0, -3600] {
+        clock.set_ahead_by(offset);
+        origin.fill("S", 1, 10);
+        back_up(&origin.server);
+    }
+    let is_mark = |path: &PathBuf| path.extension().is_some_and(|it| it == "deleted");
+    wait_until("it is marked again", TIMEOUT, || archive.objects("points").into_iter().filter(is_mark).count() == 2);
+    let list = archive.run(&format!("backup list --at {moment}"), 0);
+    assert!(!list.contains("(deleted)") && list.contains(&format!("take --at {}", first.as_str().unwrap())), "{list}");
 }
 
 #[test]

@@ -20,7 +20,7 @@ use self::arguments::{Action, Place};
 pub(crate) use self::arguments::{Arguments, RestoreArguments};
 pub(super) use self::arguments::{RESTORE_WORD, WORD, parse, parse_restore};
 pub(super) use self::restore::run as restore;
-use self::show::{loss, text};
+use self::show::{remarks, text};
 use super::remote::error::{Error, Result};
 use super::remote::{self, printable};
 use super::store_tool::describe::count;
@@ -108,7 +108,7 @@ impl Progress {
     fn tell(&self, found: &Found, outcome: Result<String>) {
         match outcome {
             // The command goes on if nobody reads its lines.
-            Ok(what) => self.bar.suspend(|| _ = writeln!(io::stdout(), "{}: {what}{}", title(found), loss(found))),
+            Ok(what) => self.bar.suspend(|| _ = writeln!(io::stdout(), "{}: {what}{}", title(found), remarks(found))),
             Err(error) => self.fail(&format!("{}: {error}", title(found))),
         }
     }

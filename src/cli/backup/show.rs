@@ -34,11 +34,12 @@ pub(super) fn summary(found: &Found) -> String {
 }
 
 /// Empty, or it begins with a semicolon.
-pub(super) fn loss(found: &Found) -> String {
+pub(super) fn remarks(found: &Found) -> String {
     let later = found.precedes_loss.then(|| "; it has lost changes after this point".to_owned());
     let earlier =
         found.dates_before_losses().map(|time| format!("; it has lost changes, which --at {} still has", text(time)));
-    later.into_iter().chain(earlier).collect()
+    let other = found.if_dated_back.map(|date| format!("; if the clock was behind then, take --at {}", text(date)));
+    later.into_iter().chain(earlier).chain(other).collect()
 }
 
 pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
@@ -59,8 +60,8 @@ pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
                 Standing::Lost => " (lost)",
                 Standing::Present | Standing::Uncovered => "",
             };
-            let (title, summary, loss) = (title(found), summary(found), loss(found));
-            format!("{}  {title}{gone}: {summary}; {points} since {since}{loss}", folder.source)
+            let (title, summary, remarks) = (title(found), summary(found), remarks(found));
+            format!("{}  {title}{gone}: {summary}; {points} since {since}{remarks}", folder.source)
         };
         match writeln!(io::stdout(), "{line}") {
             // The reader may be `head`, and gone.
