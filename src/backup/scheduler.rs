@@ -74,6 +74,8 @@ struct Tracked {
     chain: Option<Chain>,
     /// Then `saved` and `chain` may be of another history of the stream, or of another archive. The next step reads them anew.
     is_stale: bool,
+    /// Its next step lists its folder, for an audit.
+    must_list: bool,
     /// It is in the queue, or has a step.
     is_busy: bool,
     /// Its last step has found it gone. That is a failure only if it happens again in one term.
@@ -119,7 +121,7 @@ impl Tracked {
 
     /// Takes the fingerprint of a listing that has begun at that time.
     fn compare(&mut self, listed_at: Instant) {
-        if self.saved == Some(self.fingerprint) && !self.wants_full && !self.is_stale {
+        if self.saved == Some(self.fingerprint) && !self.wants_full && !self.is_stale && !self.must_list {
             self.covered = self.covered.max(listed_at);
         }
     }
@@ -264,17 +266,17 @@ impl<'a> Scheduler<'a> {
         self.sweeps = Sweeps::default();
     }
 
-    /// Has all streams compared with the archive again if that was emptied, set back or exchanged. Those whose last points may be
-    /// overruled list their folders in any case.
+    /// Has all streams compared with the archive again if that was emptied, set back or exchanged. Those with new points list their
+    /// folders in any case: a late upload overrules these if the clock that has confirmed it was ahead.
     async fn audit(&mut self) -> Result<()> {
         if self.context.is_doubted.take() || !self.is_archive_as_known().await? {
             tracing::warn!("Backup: the archive lacks something that was written to it; is it the right one?");
             self.distrust_all();
         }
         for tracked in self.streams.values_mut() {
-            if let Some(chain) = tracked.chain.as_mut().filter(|chain| chain.is_ranked_ahead(&self.context)) {
-                (chain.is_loaded, tracked.saved) = (false, None);
-            }
+            // Twice the interval, so that an audit comes at least one interval after the point.
+            let has_new_point = |chain: &Chain| chain.written_at.is_some_and(|at| at.elapsed() < 2 * AUDIT_INTERVAL);
+            tracked.must_list |= tracked.chain.as_ref().is_none_or(has_new_point);
         }
         self.sweeps.audit();
         self.next_audit = Instant::now() + AUDIT_INTERVAL;
@@ -332,6 +334,7 @@ impl<'a> Scheduler<'a> {
                     wants_full,
                     chain: None,
                     is_stale: false,
+                    must_list: false,
                     is_busy: false,
                     was_gone: false,
                     failure: None,
@@ -366,7 +369,8 @@ impl<'a> Scheduler<'a> {
     fn begin_step(&mut self, folder: Folder) {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
         let is_stale = std::mem::take(&mut tracked.is_stale);
-        let chain = tracked.chain.take().filter(|_| !is_stale).unwrap_or_default();
+        let mut chain = tracked.chain.take().filter(|_| !is_stale).unwrap_or_default();
+        chain.is_loaded &= !std::mem::take(&mut tracked.must_list);
         tracked.saved.take_if(|_| is_stale);
         tracked.was_gone &= !is_stale;
         let (context, stream) = (self.context.clone(), tracked.stream.clone());

@@ -43,8 +43,10 @@ pub(super) struct Stream {
 /// Where the backup of a stream stands.
 #[derive(Default)]
 pub(super) struct Chain {
-    /// Not after a failed write, which may have had its effect, nor after an audit that doubts its rank.
+    /// Not after a failed write, which may have had its effect, nor after an audit.
     pub(super) is_loaded: bool,
+    /// When it has written its last point.
+    pub(super) written_at: Option<Instant>,
     /// The last name that prevails among its points.
     newest: Option<PointName>,
     /// The last complete one.
@@ -139,15 +141,10 @@ impl Chain {
 
     /// Whether its next point needs no listing. That holds only behind a complete, confirmed point of its own whose time and rank are not
     /// ahead. Such a point keeps its objects, outranks former writers, and shows which points were [bypassed](super::names::bypassed).
-    pub(super) fn is_established(&self, context: &Context) -> bool {
+    pub(super) fn is_established(&self, Context { calendar, .. }: &Context) -> bool {
         let is_final = |base: &&Base| base.name.kind == PointKind::Complete && !base.point.is_unconfirmed;
-        let is_past = self.base.as_ref().filter(is_final).is_some_and(|base| base.name.time <= context.calendar.now());
-        self.has_taken_over && is_past && !self.is_ranked_ahead(context)
-    }
-
-    /// Then a late upload that was confirmed by the wrong clock may overrule its last point.
-    pub(super) fn is_ranked_ahead(&self, context: &Context) -> bool {
-        self.newest.is_some_and(|name| context.calendar.is_ahead(name.rank))
+        let is_past = self.base.as_ref().filter(is_final).is_some_and(|base| base.name.time <= calendar.now());
+        self.has_taken_over && is_past && !self.newest.is_some_and(|name| calendar.is_ahead(name.rank))
     }
 
     /// How far the clock of the writer before may be ahead.
@@ -364,6 +361,7 @@ impl Chain {
             self.expires_at =
                 self.expires_at.into_iter().chain([expiry::due(date, context.calendar.retention_ns)]).min();
         }
+        self.written_at = Some(Instant::now());
         self.has_taken_over |= confirmed_at.is_some();
         if is_complete {
             (self.last_complete, self.known_until) = (Some(name), time);

@@ -200,13 +200,16 @@ fn a_late_upload_is_passed_over_behind_a_point_that_is_dated_ahead() {
 
 #[test]
 fn a_late_upload_that_is_dated_ahead_is_replaced() {
-    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(MONTH));
-    let mut origin = Origin::start_by(&clock, &archive, "");
-    origin.create("S", &json!({}));
-    back_up(&origin.server);
-    upload_late(&archive, &mut origin, &clock);
-    back_up(&origin.server);
-    assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+    for first_offset in [MONTH, 0] {
+        let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(first_offset));
+        let mut origin = Origin::start_by(&clock, &archive, "");
+        origin.create("S", &json!({}));
+        back_up(&origin.server);
+        clock.set_ahead_by(MONTH);
+        upload_late(&archive, &mut origin, &clock);
+        back_up(&origin.server);
+        assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
+    }
 }
 
 #[test]
