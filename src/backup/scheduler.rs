@@ -74,6 +74,8 @@ struct Tracked {
     chain: Option<Chain>,
     /// Then `saved` and `chain` may be of another history of the stream, or of another archive. The next step reads them anew.
     is_stale: bool,
+    /// When a step has last tried to write a point. One of the writer before counts as written when the stream has come here.
+    written_at: Instant,
     /// Its next step lists its folder, for an audit.
     must_list: bool,
     /// It is in the queue, or has a step.
@@ -94,6 +96,7 @@ struct Tracked {
 struct Order {
     /// The fingerprint, if the stream is behind.
     listed: Option<u64>,
+    listed_at: Instant,
     is_full: bool,
     may_merge: bool,
     reviews_losses: bool,
@@ -104,6 +107,7 @@ struct Order {
 struct Outcome {
     chain: Chain,
     covered: Option<Instant>,
+    has_tried_point: bool,
     /// All messages were to be written again. That is tried once: if it fails, the changes alone may still get through.
     was_full: bool,
     failure: Option<Error>,
@@ -275,8 +279,7 @@ impl<'a> Scheduler<'a> {
         }
         for tracked in self.streams.values_mut() {
             // Twice the interval, so that an audit comes at least one interval after the point.
-            let has_new_point = |chain: &Chain| chain.written_at.is_some_and(|at| at.elapsed() < 2 * AUDIT_INTERVAL);
-            tracked.must_list |= tracked.chain.as_ref().is_none_or(has_new_point);
+            tracked.must_list |= tracked.written_at.elapsed() < 2 * AUDIT_INTERVAL;
         }
         self.sweeps.audit();
         self.next_audit = Instant::now() + AUDIT_INTERVAL;
@@ -334,6 +337,7 @@ impl<'a> Scheduler<'a> {
                     wants_full,
                     chain: None,
                     is_stale: false,
+                    written_at: Instant::now(),
                     must_list: false,
                     is_busy: false,
                     was_gone: false,
@@ -376,6 +380,7 @@ impl<'a> Scheduler<'a> {
         let (context, stream) = (self.context.clone(), tracked.stream.clone());
         let order = Order {
             listed: tracked.is_behind(self.listed_at).then_some(tracked.fingerprint),
+            listed_at: self.listed_at,
             is_full: tracked.wants_full,
             may_merge: tracked.merge_pause == 0,
             reviews_losses: std::mem::take(&mut tracked.reviews_losses),
@@ -396,6 +401,9 @@ impl<'a> Scheduler<'a> {
         let had_losses = std::mem::replace(&mut tracked.has_losses, !outcome.chain.losses.is_empty());
         self.has_forgotten |= had_losses && !tracked.has_losses && outcome.failure.is_none();
         (tracked.chain, tracked.covered) = (Some(outcome.chain), outcome.covered.unwrap_or(tracked.covered));
+        if outcome.has_tried_point {
+            tracked.written_at = Instant::now();
+        }
         let is_gone = outcome.failure == Some(Error::Gone);
         if !std::mem::replace(&mut tracked.was_gone, is_gone) && is_gone {
             (tracked.is_busy, tracked.failure) = (false, None);
@@ -453,7 +461,7 @@ fn next_round(now: Time, interval: Duration) -> Instant {
 async fn step(
     context: &Rc<Context>,
     stream: &Stream,
-    Order { listed, is_full, may_merge, reviews_losses }: Order,
+    Order { listed, listed_at, is_full, may_merge, reviews_losses }: Order,
     outcome: &mut Outcome,
 ) -> Result<()> {
     let (chain, since) = (&mut outcome.chain, context.calendar.now());
@@ -468,7 +476,9 @@ async fn step(
         chain.request_full();
     }
     let mut failure = None;
-    if listed.is_some() && listed != chain.fingerprint() {
+    outcome.covered = listed.map(|_| listed_at);
+    outcome.has_tried_point = listed.is_some() && listed != chain.fingerprint();
+    if outcome.has_tried_point {
         let written = chain.step(context, stream, since, may_merge).await;
         Written { covered: outcome.covered, failure } =
             written.unwrap_or_else(|error| Written { covered: None, failure: Some(error) });

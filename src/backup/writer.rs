@@ -45,8 +45,6 @@ pub(super) struct Stream {
 pub(super) struct Chain {
     /// Not after a failed write, which may have had its effect, nor after an audit.
     pub(super) is_loaded: bool,
-    /// When it has written its last point.
-    pub(super) written_at: Option<Instant>,
     /// The last name that prevails among its points.
     newest: Option<PointName>,
     /// The last complete one.
@@ -361,7 +359,6 @@ impl Chain {
             self.expires_at =
                 self.expires_at.into_iter().chain([expiry::due(date, context.calendar.retention_ns)]).min();
         }
-        self.written_at = Some(Instant::now());
         self.has_taken_over |= confirmed_at.is_some();
         if is_complete {
             (self.last_complete, self.known_until) = (Some(name), time);

@@ -164,8 +164,8 @@ fn a_restored_volume_is_noticed_although_all_new_messages_get_one_time() {
     assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
 }
 
-/// Lets the next point land only behind the first one of the next start, by the right clock.
-fn upload_late(archive: &Archive, origin: &mut Origin, clock: &FakeClock) {
+/// Holds the next point back, and has another written after a restart with the right clock. Returns what lets the first land.
+fn upload_late(archive: &Archive, origin: &mut Origin, clock: &FakeClock) -> impl FnOnce() + use<> {
     let (earlier, away) = (archive.objects("points"), archive.dir.path().join("away"));
     origin.fill("S", 1, 10);
     back_up(&origin.server);
@@ -176,7 +176,7 @@ fn upload_late(archive: &Archive, origin: &mut Origin, clock: &FakeClock) {
     origin.restart();
     origin.fill("S", 1, 10);
     back_up(&origin.server);
-    fs::rename(away, late).expect("it is there");
+    move || fs::rename(away, late).expect("it is there")
 }
 
 #[test]
@@ -193,20 +193,25 @@ fn a_late_upload_is_passed_over_behind_a_point_that_is_dated_ahead() {
             origin.restart();
             back_up(&origin.server);
         }
-        upload_late(&archive, &mut origin, &clock);
+        upload_late(&archive, &mut origin, &clock)();
         assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
     }
 }
 
 #[test]
 fn a_late_upload_that_is_dated_ahead_is_replaced() {
-    for first_offset in [MONTH, 0] {
+    for (first_offset, restarts) in [(MONTH, false), (0, false), (0, true)] {
         let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(first_offset));
         let mut origin = Origin::start_by(&clock, &archive, "");
         origin.create("S", &json!({}));
         back_up(&origin.server);
         clock.set_ahead_by(MONTH);
-        upload_late(&archive, &mut origin, &clock);
+        let land = upload_late(&archive, &mut origin, &clock);
+        if restarts {
+            origin.restart();
+            back_up(&origin.server);
+        }
+        land();
         back_up(&origin.server);
         assert_eq!(archive.restored("").contents("S"), origin.contents("S"));
     }

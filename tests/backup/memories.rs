@@ -28,6 +28,13 @@ fn lose_two_messages(archive: &Archive, origin: &Origin) -> (Vec<Value>, Value) 
     (copy.contents("S"), archive.entry("S")["time"].take())
 }
 
+/// Stores a message in `S`, and waits for its point. `leat backup now` would have the folder listed.
+fn fill_and_await_point(archive: &Archive, origin: &mut Origin, bytes: usize) {
+    let earlier = archive.objects("points");
+    origin.fill("S", 1, bytes);
+    wait_until("it has a point", TIMEOUT, || archive.objects("points").iter().any(|path| !earlier.contains(path)));
+}
+
 /// `S` has lost two messages with a machine that was restored with its memory, and has gone on. Only the commands know that yet.
 fn with_bypassed_point() -> (Archive, Origin, Vec<Value>) {
     let archive = Archive::directory();
@@ -39,8 +46,7 @@ fn with_bypassed_point() -> (Archive, Origin, Vec<Value>) {
     origin.server.signal(libc::SIGCONT);
     // The first point of the copy outranks those of the next two seconds.
     wait_until("a new point prevails", TIMEOUT, || {
-        origin.fill("S", 1, 10);
-        back_up(&origin.server);
+        fill_and_await_point(&archive, &mut origin, 10);
         archive.entry("S")["time"] != time
     });
     assert_eq!(archive.entry("S")["before_losses"], json!([time]));
@@ -62,12 +68,18 @@ fn a_machine_that_is_restored_with_its_memory_keeps_the_points_that_it_knows_not
 }
 
 #[test]
+fn an_audit_finds_the_loss_of_a_machine_whose_clock_is_not_set() {
+    let (_archive, origin, _) = with_bypassed_point();
+    back_up(&origin.server);
+    await_streams_with_losses(&origin.server, 1);
+}
+
+#[test]
 fn an_upload_that_has_expired_before_a_memory_was_restored_is_written_again() {
     let (archive, mut origin, _) = with_bypassed_point();
     // A start looks for the first and the last object anyway.
     let [expired, _] = [(); 2].map(|()| {
-        origin.fill("S", 1, 100_000);
-        back_up(&origin.server);
+        fill_and_await_point(&archive, &mut origin, 100_000);
         archive.objects("data").pop().unwrap()
     });
     fs::remove_file(expired).unwrap();

@@ -110,8 +110,9 @@ fn only_changes_are_written_also_after_a_kill() {
     back_up(&origin.server);
     let requests = metric(&origin, "leat_backup_requests_total");
     back_up(&origin.server);
-    // In each of two rounds four see whether the archive has its streams. One may still be due for those that were deleted.
-    assert!(metric(&origin, "leat_backup_requests_total") <= requests + 9);
+    // In each of two rounds four see whether the archive has its streams, and three look at the one with a new point. One may still be
+    // due for those that were deleted.
+    assert!(metric(&origin, "leat_backup_requests_total") <= requests + 15);
     origin.fill("S", 1, 1000);
     origin.restart();
     back_up(&origin.server);
