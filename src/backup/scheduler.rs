@@ -74,8 +74,9 @@ struct Tracked {
     chain: Option<Chain>,
     /// Then `saved` and `chain` may be of another history of the stream, or of another archive. The next step reads them anew.
     is_stale: bool,
-    /// When a step has last tried to write a point. One of the writer before counts as written when the stream has come here.
-    written_at: Instant,
+    /// When a step has last tried to write a point, or the stream has come here from another writer. `None` once an audit has come a
+    /// whole [`AUDIT_INTERVAL`] later.
+    written_at: Option<Instant>,
     /// Its next step lists its folder, for an audit.
     must_list: bool,
     /// It is in the queue, or has a step.
@@ -278,8 +279,8 @@ impl<'a> Scheduler<'a> {
             self.distrust_all();
         }
         for tracked in self.streams.values_mut() {
-            // Twice the interval, so that an audit comes at least one interval after the point.
-            tracked.must_list |= tracked.written_at.elapsed() < 2 * AUDIT_INTERVAL;
+            tracked.must_list |= tracked.written_at.is_some();
+            tracked.written_at.take_if(|at| at.elapsed() >= AUDIT_INTERVAL);
         }
         self.sweeps.audit();
         self.next_audit = Instant::now() + AUDIT_INTERVAL;
@@ -337,7 +338,7 @@ impl<'a> Scheduler<'a> {
                     wants_full,
                     chain: None,
                     is_stale: false,
-                    written_at: Instant::now(),
+                    written_at: Some(Instant::now()),
                     must_list: false,
                     is_busy: false,
                     was_gone: false,
@@ -402,7 +403,7 @@ impl<'a> Scheduler<'a> {
         self.has_forgotten |= had_losses && !tracked.has_losses && outcome.failure.is_none();
         (tracked.chain, tracked.covered) = (Some(outcome.chain), outcome.covered.unwrap_or(tracked.covered));
         if outcome.has_tried_point {
-            tracked.written_at = Instant::now();
+            tracked.written_at = Some(Instant::now());
         }
         let is_gone = outcome.failure == Some(Error::Gone);
         if !std::mem::replace(&mut tracked.was_gone, is_gone) && is_gone {
@@ -476,7 +477,6 @@ async fn step(
         chain.request_full();
     }
     let mut failure = None;
-    outcome.covered = listed.map(|_| listed_at);
     outcome.has_tried_point = listed.is_some() && listed != chain.fingerprint();
     if outcome.has_tried_point {
         let written = chain.step(context, stream, since, may_merge).await;
@@ -486,6 +486,9 @@ async fn step(
     // Also after a failure, which may be for want of room. Only a listing rules out a loss that is not recorded.
     if must_list && chain.has_expired(context) {
         failure = failure.or(chain.expire(context, stream).await.err());
+    }
+    if listed.is_some() && listed == chain.fingerprint() {
+        outcome.covered = outcome.covered.or(Some(listed_at));
     }
     failure.map_or(Ok(()), Err)
 }
