@@ -20,7 +20,7 @@ use object_store::{ClientOptions, GetOptions, ObjectStore, ObjectStoreExt as _, 
 use prost::Message as _;
 
 use super::directory::Directory;
-use super::names::{DATA, FLAG, Folder, Loss, POINTS, PointName, Source, parse_data};
+use super::names::{DATA, FLAG, Folder, Loss, POINTS, PointName, Source, parse_data, prevailing};
 use super::object::{self, Key};
 use super::point::{Object, Point};
 use super::{Error, Result};
@@ -300,6 +300,10 @@ impl Archive {
     /// See [`History::points`].
     pub(super) async fn points(&self, folder: &Folder) -> Result<Vec<PointName>> {
         Ok(self.history(folder).await?.points)
+    }
+
+    pub(super) async fn prevailing_names(&self, folder: &Folder) -> Result<Vec<PointName>> {
+        Ok(prevailing(&self.points(folder).await?))
     }
 
     pub(super) async fn data_names(&self, folder: &Folder) -> Result<Vec<(Time, u64)>> {

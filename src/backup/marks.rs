@@ -52,7 +52,7 @@ pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<Fo
 }
 
 pub(super) async fn last_name(archive: &Archive, folder: &Folder) -> Result<Option<PointName>> {
-    Ok(prevailing(&archive.points(folder).await?).pop())
+    Ok(archive.prevailing_names(folder).await?.pop())
 }
 
 /// Whether it is a deletion that would be kept too long, and is to be marked again.

@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use super::Result;
 use super::archive::Archive;
 use super::catalog::{Found, REQUESTS_MAX, read_point};
-use super::names::{PointKind, prevailing};
+use super::names::PointKind;
 use super::point::Point;
 use crate::storage::stream::Live;
 
@@ -32,7 +32,7 @@ pub(crate) async fn rewind(
     before: &Found,
     is_wanted: impl Fn(&Point) -> bool,
 ) -> Result<Option<Rewound>> {
-    let mut names = prevailing(&archive.points(&found.folder).await?);
+    let mut names = archive.prevailing_names(&found.folder).await?;
     // Before a loss, the same numbers stand for other messages.
     let last_lost = found.point.before_loss.max(found.before_losses.first().map(|name| name.time));
     let is_of_history = |time| last_lost < Some(time) && time < before.name.time;

@@ -18,7 +18,7 @@ use super::context::Context;
 use super::expiry::Dated;
 use super::export::{self, Place};
 use super::marks::{delete, is_dated_ahead, last_name, mark, unmark};
-use super::names::{Folder, PointKind, PointName, Source, prevailing};
+use super::names::{Folder, PointKind, PointName, Source};
 use super::{Error, Result};
 
 /// After a change. The second finds a stream that no round has seen, and whose first point was under way when it was deleted.
@@ -135,7 +135,7 @@ impl Sweeper {
         let meta = meta_lead.map(|(place, _)| place);
         let recorded = if due.is_empty() { HashSet::new() } else { export::deletions(&*context.shards, meta).await? };
         let each = async |(folder, was_seen): (Folder, bool)| -> Result<_> {
-            let names = prevailing(&archive.points(&folder).await?);
+            let names = archive.prevailing_names(&folder).await?;
             let last = names.last().copied();
             // A cluster drops what restored volumes have caught unfinished, and tiering lists no stream without a policy or objects.
             let is_deleted = was_seen && meta.is_none() && !folder.source.is_of_tiers
@@ -167,7 +167,7 @@ impl Sweeper {
         let expired = Vec::from_iter(self.expired(context).take(DELETIONS_MAX).cloned());
         let each = async |folder| -> Result<_> {
             // A restored volume may have brought it back for a while, under another meta leader.
-            let names = prevailing(&context.archive.points(&folder).await?);
+            let names = context.archive.prevailing_names(&folder).await?;
             let mark = mark(context, &folder, names, PointKind::Deleted, meta_lead).await?;
             if mark.since <= cutoff {
                 delete(&context.archive, &folder, mark.name).await?;
