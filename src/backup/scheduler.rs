@@ -64,15 +64,14 @@ pub(super) struct Scheduler<'a> {
 /// A stream that is served here.
 struct Tracked {
     stream: Stream,
-    /// As listed, and as the archive has it.
+    /// As listed.
     fingerprint: u64,
-    saved: Option<u64>,
     /// The archive has all from before.
     covered: Instant,
     wants_full: bool,
     /// `None` before its first step, and during one.
     chain: Option<Chain>,
-    /// Then `saved` and `chain` may be of another history of the stream, or of another archive. The next step reads them anew.
+    /// Then `chain` may be of another history of the stream, or of another archive. The next step reads it anew.
     is_stale: bool,
     /// When a step has last tried to write a point, or the stream has come here from another writer. `None` once an audit has come a
     /// whole [`AUDIT_INTERVAL`] later.
@@ -124,9 +123,10 @@ impl Tracked {
         self.is_behind(listed_at) || has_expired || self.reviews_losses || self.failure.is_some()
     }
 
-    /// Takes the fingerprint of a listing that has begun at that time.
+    /// Takes the fingerprint of a listing that has begun at that time. A step that is under way may yet find the last point damaged.
     fn compare(&mut self, listed_at: Instant) {
-        if self.saved == Some(self.fingerprint) && !self.wants_full && !self.is_stale && !self.must_list {
+        let saved = self.chain.as_ref().and_then(Chain::fingerprint);
+        if saved == Some(self.fingerprint) && !self.wants_full && !self.is_stale && !self.must_list {
             self.covered = self.covered.max(listed_at);
         }
     }
@@ -333,7 +333,6 @@ impl<'a> Scheduler<'a> {
                 None => Tracked {
                     stream,
                     fingerprint,
-                    saved: None,
                     covered: self.listed_before,
                     wants_full,
                     chain: None,
@@ -376,7 +375,6 @@ impl<'a> Scheduler<'a> {
         let is_stale = std::mem::take(&mut tracked.is_stale);
         let mut chain = tracked.chain.take().filter(|_| !is_stale).unwrap_or_default();
         chain.is_loaded &= !std::mem::take(&mut tracked.must_list);
-        tracked.saved.take_if(|_| is_stale);
         tracked.was_gone &= !is_stale;
         let (context, stream) = (self.context.clone(), tracked.stream.clone());
         let order = Order {
@@ -398,7 +396,6 @@ impl<'a> Scheduler<'a> {
     fn end_step(&mut self, (folder, outcome): (Folder, Outcome)) -> Option<Duration> {
         let tracked = self.streams.get_mut(&folder).expect("a busy stream stays");
         self.retries -= usize::from(tracked.failure.is_some());
-        tracked.saved = outcome.chain.fingerprint();
         let had_losses = std::mem::replace(&mut tracked.has_losses, !outcome.chain.losses.is_empty());
         self.has_forgotten |= had_losses && !tracked.has_losses && outcome.failure.is_none();
         (tracked.chain, tracked.covered) = (Some(outcome.chain), outcome.covered.unwrap_or(tracked.covered));
