@@ -192,7 +192,8 @@ impl Sweeper {
         }
         if self.listings_due > 0 {
             // An archive that was set back lacks the latest mark, and the next one would hide that.
-            if let Some((folder, mark)) = self.gone.iter().max_by_key(|(_, mark)| mark.since)
+            let well_dated = self.gone.iter().filter(|(_, mark)| !context.calendar.is_ahead(mark.name.date));
+            if let Some((folder, mark)) = well_dated.max_by_key(|(_, mark)| mark.name.date)
                 && archive.has(&folder.point(mark.name)).await == Ok(false)
             {
                 context.is_doubted.set(true);
