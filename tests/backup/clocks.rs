@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use jiff::Timestamp;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::losses::await_streams_with_losses;
 use super::{Archive, Origin, back_up};
@@ -95,6 +95,8 @@ fn a_clock_that_was_behind_moves_no_deletion_and_a_doubtful_choice_is_named() {
     wait_until("it is marked again", TIMEOUT, || archive.objects("points").into_iter().filter(is_mark).count() == 2);
     let list = archive.run(&format!("backup list --at {moment}"), 0);
     assert!(!list.contains("(deleted)") && list.contains(&format!("take --at {}", first.as_str().unwrap())), "{list}");
+    let entry = archive.run(&format!("backup list --json --stream S --at {moment}"), 0);
+    assert_eq!(serde_json::from_str::<Value>(&entry).unwrap()["if_dated_back"], first);
 }
 
 #[test]

@@ -51,6 +51,7 @@ pub(super) fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
                 "points": found.points, "first_time": text(found.first_time),
                 "deleted": found.standing == Standing::Deleted, "lost": found.standing == Standing::Lost,
                 "before_losses": Vec::from_iter(found.dates_before_losses().map(text)),
+                "if_dated_back": found.if_dated_back.map(text),
             });
             entry.to_string()
         } else {
