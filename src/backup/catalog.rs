@@ -110,7 +110,7 @@ impl Found {
             return Err(Error::Missing(format!("{folder}/{POINTS}")));
         }
         // A deletion is marked again only for its expiry, and perhaps by a clock that is behind.
-        names.dedup_by(|next, name| [name.kind, next.kind] == [PointKind::Deleted; 2]);
+        names.dedup_by(|next, name| name.kind.is_deletion() && next.kind.is_deletion());
         let until = &names[..count_until(&names, at)];
         let (last_kind, count) =
             (until.last().map(|name| name.kind), until.iter().filter(|name| !name.kind.is_mark()).count());
@@ -118,7 +118,7 @@ impl Found {
         let (earlier, later) = names.split_at(count);
         let is_complete = |name: &&PointName| name.kind == PointKind::Complete;
         let (standing, name) = match (earlier.iter().rfind(is_complete), last_kind) {
-            (name, Some(PointKind::Deleted)) => (Standing::Deleted, name),
+            (name, Some(kind)) if kind.is_deletion() => (Standing::Deleted, name),
             (name, Some(PointKind::Lost)) => (Standing::Lost, name),
             (name @ Some(_), _) => (Standing::Present, name),
             (None, _) => (Standing::Uncovered, earlier.last().or(later.first())),

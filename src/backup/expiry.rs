@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 
 use super::archive::{ATTEMPT_TIMEOUT, Archive, History};
 use super::context::Context;
+use super::losses::date_forgotten;
 use super::names::{Folder, Loss, PointKind, PointName, prevailing};
 use super::{Error, Result};
 use crate::base::clock::Time;
@@ -56,7 +57,7 @@ pub(super) fn due(replaced_at: Time, retention_ns: i64) -> Time {
     replaced_at.saturating_add(retention_ns).saturating_add(retention_ns / SLACK_PARTS)
 }
 
-/// When the first of these losses and points is. Each loss has a point.
+/// When the first of these losses and points is. Each loss has a point. One that is [undated](Loss::UNDATED) is due at once, for its date.
 pub(super) fn next(names: &[Dated], losses: &[Loss], retention_ns: i64) -> Option<Time> {
     let last_loss = losses.iter().max_by_key(|loss| (loss.point_time, loss.forgotten_at.unwrap_or(Time::MAX)));
     let successors = names.iter().filter(|it| last_loss.is_none_or(|loss| loss.point_time < it.name.time)).skip(1);
@@ -68,7 +69,8 @@ pub(super) fn next(names: &[Dated], losses: &[Loss], retention_ns: i64) -> Optio
 /// `known` are the losses of the listing before. One listing can miss both names of a loss that is being forgotten, but two cannot.
 pub(super) async fn run(context: &Context, folder: &Folder, known: &[Loss]) -> Result<Outcome> {
     let (archive, retention_ns, cutoff) = (&context.archive, context.calendar.retention_ns, context.calendar.cutoff());
-    let History { points, losses } = archive.history(folder).await?;
+    let History { points, mut losses } = archive.history(folder).await?;
+    date_forgotten(archive, folder, &mut losses, context.calendar.now()).await?;
     let losses = BTreeSet::from_iter([known, &losses].concat());
     let holds = |loss: &Loss| loss.forgotten_at.is_none_or(|time| time > cutoff) && loss.has_point(&points);
     let holding = Vec::from_iter(losses.iter().copied().filter(holds));

@@ -16,7 +16,7 @@ use super::archive::{Archive, History};
 use super::names::{Folder, Loss, PointName, bypassed};
 use super::writer::{Stream, describe};
 use super::{Error, Result};
-use crate::base::clock::{Time, calendar};
+use crate::base::clock::Time;
 use crate::jetstream::api::time::WireTime;
 
 /// Those of one stream that are not forgotten.
@@ -91,10 +91,24 @@ impl Losses {
 pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History) -> Result<bool> {
     let all = Vec::from_iter(unforgotten(&history.losses).copied().chain(unrecorded(history)));
     for &loss in &all {
-        archive.put_sealed(&folder.loss(Loss { forgotten_at: Some(calendar()), ..loss }), []).await?;
-        archive.delete(&[folder.loss(loss)]).await?;
+        rename(archive, folder, loss, Loss::UNDATED).await?;
     }
     Ok(!all.is_empty())
+}
+
+/// Begins the retention of those that have been forgotten. The clock of the command may have been behind by more than that.
+pub(super) async fn date_forgotten(archive: &Archive, folder: &Folder, all: &mut [Loss], now: Time) -> Result<()> {
+    for loss in all.iter_mut().filter(|loss| loss.forgotten_at == Some(Loss::UNDATED)) {
+        *loss = rename(archive, folder, *loss, now).await?;
+    }
+    Ok(())
+}
+
+async fn rename(archive: &Archive, folder: &Folder, loss: Loss, forgotten_at: Time) -> Result<Loss> {
+    let renamed = Loss { forgotten_at: Some(forgotten_at), ..loss };
+    archive.put_sealed(&folder.loss(renamed), []).await?;
+    archive.delete(&[folder.loss(loss)]).await?;
+    Ok(renamed)
 }
 
 /// Those that only the names of points show so far.

@@ -35,7 +35,7 @@ pub(crate) async fn forget_lost(archive: &Archive, source: &Source) -> Result<Fo
         if let Some(lost) = lost {
             // With the same rank it is overruled if the stream has just come back, and has written a point.
             let mark =
-                PointName { rank: lost.rank, ..PointName::after(Some(lost), calendar(), 0, 0, PointKind::Deleted) };
+                PointName { rank: lost.rank, ..PointName::after(Some(lost), calendar(), 0, 0, PointKind::Forgotten) };
             archive.put_sealed(&folder.point(mark), []).await?;
         }
         Ok((lost.is_some(), losses::forget(archive, &folder, &history).await?))
@@ -88,7 +88,7 @@ pub(super) async fn unmark(
     meta_lead: Option<(Place, u64)>,
 ) -> Result<()> {
     let (archive, last) = (&context.archive, last_name(&context.archive, folder).await?);
-    if let Some(mark) = last.filter(|name| matches!(name.kind, PointKind::Deleted | PointKind::Lost)) {
+    if let Some(mark) = last.filter(|name| name.kind.is_deletion() || name.kind == PointKind::Lost) {
         if !exists {
             return Ok(());
         }

@@ -74,6 +74,8 @@ pub(super) enum PointKind {
     Deleted,
     /// The stream is gone, and nothing says that it was deleted.
     Lost,
+    /// The operator has given a lost stream up. The clock of that command counts for no expiry, so a server adds a deletion.
+    Forgotten,
     /// It is there again.
     Back,
 }
@@ -82,6 +84,7 @@ pub(super) enum PointKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Loss {
     pub(super) point_time: Time,
+    /// [`Loss::UNDATED`] until a server has noticed it.
     pub(super) forgotten_at: Option<Time>,
 }
 
@@ -195,7 +198,11 @@ pub(super) fn parse_data(name: &str) -> Option<(Time, u64)> {
 impl PointKind {
     /// Whether it only says that the stream is gone or back, and has no content.
     pub(super) fn is_mark(self) -> bool {
-        matches!(self, Self::Deleted | Self::Lost | Self::Back)
+        !matches!(self, Self::Complete | Self::Partial)
+    }
+
+    pub(super) fn is_deletion(self) -> bool {
+        matches!(self, Self::Deleted | Self::Forgotten)
     }
 
     fn suffix(self) -> &'static str {
@@ -204,6 +211,7 @@ impl PointKind {
             Self::Partial => ".partial",
             Self::Deleted => ".deleted",
             Self::Lost => ".lost",
+            Self::Forgotten => ".forgotten",
             Self::Back => ".back",
         }
     }
@@ -234,7 +242,8 @@ impl PointName {
 
     /// The reverse of [`Folder::point`], for the last part of a path.
     pub(super) fn parse(name: &str) -> Option<Self> {
-        let kinds = [PointKind::Partial, PointKind::Deleted, PointKind::Lost, PointKind::Back, PointKind::Complete];
+        use PointKind::{Back, Complete, Deleted, Forgotten, Lost, Partial};
+        let kinds = [Partial, Deleted, Lost, Forgotten, Back, Complete];
         let (numbers, kind) = kinds.into_iter().find_map(|kind| Some((name.strip_suffix(kind.suffix())?, kind)))?;
         let (numbers, date) = split_time(numbers, DATE)?;
         let (numbers, known_until) = split_time(numbers, KNOWN_UNTIL)?;
@@ -262,6 +271,8 @@ impl PointName {
 }
 
 impl Loss {
+    pub(super) const UNDATED: Time = 0;
+
     /// The last complete one from before it. Somebody else may have deleted its own, or all.
     pub(super) fn last_point(&self, points: &[PointName]) -> Option<PointName> {
         let before = &points[..points.partition_point(|name| name.time <= self.point_time)];
@@ -342,7 +353,7 @@ pub(super) fn bypassed(all: &[PointName]) -> Vec<Time> {
 
 #[cfg(test)]
 mod tests {
-    use super::PointKind::{Back, Complete, Deleted, Lost, Partial};
+    use super::PointKind::{Back, Complete, Deleted, Forgotten, Lost, Partial};
     use super::*;
 
     #[test]
@@ -359,6 +370,7 @@ mod tests {
             ("0000000000000000020-10-25_ff-12.partial", 25, Partial, watermark),
             ("0000000000000000020-10.deleted", 20, Deleted, None),
             ("0000000000000000020-10.lost", 20, Lost, None),
+            ("0000000000000000020-10.forgotten", 20, Forgotten, None),
             ("0000000000000000020-10.back", 20, Back, None),
         ] {
             let name = PointName { parent: 10, watermark, ..PointName::new(20, rank, kind) };

@@ -139,7 +139,7 @@ impl Sweeper {
             let last = names.last().copied();
             // A cluster drops what restored volumes have caught unfinished, and tiering lists no stream without a policy or objects.
             let is_deleted = was_seen && meta.is_none() && !folder.source.is_of_tiers
-                || last.is_some_and(|name| name.kind == PointKind::Deleted)
+                || last.is_some_and(|name| name.kind.is_deletion())
                 || recorded.contains(&folder.deletion())
                 || has_nothing_to_keep(archive, &folder, last, meta.is_some()).await?;
             let kind = if is_deleted { PointKind::Deleted } else { PointKind::Lost };

@@ -28,8 +28,13 @@ impl FakeClock {
     }
 
     pub(crate) fn attach(&self, server: ServerBuilder) -> ServerBuilder {
+        self.variables().iter().fold(server, |server, (name, value)| server.env(name, value))
+    }
+
+    /// For the environment of a command.
+    pub(crate) fn variables(&self) -> [(&'static str, String); 2] {
         let text = |path: PathBuf| path.into_os_string().into_string().expect("a path in UTF-8");
-        server.env("LD_PRELOAD", &text(library())).env("LEAT_TEST_CLOCK", &text(self.0.path().join("offset")))
+        [("LD_PRELOAD", text(library())), ("LEAT_TEST_CLOCK", text(self.0.path().join("offset")))]
     }
 }
 
