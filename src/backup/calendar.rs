@@ -25,6 +25,7 @@ struct Offsets {
     present: Option<i64>,
     /// Those that expiry may have to go by, and when they were replaced. Both ascend.
     former: Vec<(i64, Tick)>,
+    first_read_at: Option<Tick>,
 }
 
 impl Calendar {
@@ -60,6 +61,11 @@ impl Calendar {
         time_by(self.offsets.borrow().least(Tick::now(), self.retention_ns))
     }
 
+    /// The [expiry time](Self::expiry_time) of the first reading. Only what has passed since then has been measured.
+    pub(super) fn start_time(&self) -> Time {
+        self.expiry_time().saturating_sub(self.offsets.borrow().first_read_at.map_or(0, |at| Tick::now() - at))
+    }
+
     /// What was replaced or deleted until then has been kept for the retention.
     pub(super) fn cutoff(&self) -> Time {
         self.expiry_time().saturating_sub(self.retention_ns)
@@ -68,6 +74,7 @@ impl Calendar {
 
 impl Offsets {
     fn set(&mut self, now: Tick, offset: i64, retention_ns: i64) -> Option<i64> {
+        self.first_read_at.get_or_insert(now);
         let before = self.present.replace(offset).filter(|before| offset.saturating_sub(*before).abs() > SKEW_NS)?;
         self.former.retain(|(former, replaced_at)| *former < before && now - *replaced_at < retention_ns);
         self.former.push((before, now));

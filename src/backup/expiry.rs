@@ -8,6 +8,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::ops::RangeInclusive;
 
 use super::archive::{ATTEMPT_TIMEOUT, Archive, History};
+use super::calendar::Calendar;
+use super::confirmation::SKEW_NS;
 use super::context::Context;
 use super::losses::date_forgotten;
 use super::names::{Folder, Loss, PointKind, PointName, prevailing};
@@ -40,16 +42,36 @@ pub(super) struct Dated {
     pub(super) since: Time,
 }
 
-/// Takes the prevailing names of a folder. Of two whose dates are in the wrong order, the first was dated ahead if that is still to come.
-/// Otherwise the second may have been dated back, and counts as no older than the first.
-pub(super) fn dated(names: &[PointName], now: Time) -> Vec<Dated> {
+/// Takes the prevailing names of a folder, and leaves out those that no server has dated.
+pub(super) fn dated(names: &[PointName], calendar: &Calendar) -> Vec<Dated> {
+    let mut all = in_order(names.iter().copied().filter(|name| name.kind != PointKind::Forgotten), calendar.now());
+    let goes_back = |pair: &[Dated]| pair[0].name.date - pair[1].name.date > SKEW_NS;
+    if let Some(last_sound) = all.windows(2).position(goes_back) {
+        limit_gaps(&mut all[last_sound + 1..], calendar.start_time(), calendar.retention_ns / SLACK_PARTS);
+    }
+    all
+}
+
+/// Of two names whose dates are in the wrong order, the first was dated ahead if that is still to come. Otherwise the second may have
+/// been dated back, and counts as no older than the first.
+fn in_order(names: impl Iterator<Item = PointName>, now: Time) -> Vec<Dated> {
     let mut latest = 0;
-    let each = |&name: &PointName| {
+    let each = |name: PointName| {
         let since = name.date.max(latest);
         latest = if name.date <= now { since } else { latest };
         Dated { name, since }
     };
-    names.iter().map(each).collect()
+    names.map(each).collect()
+}
+
+/// Where a clock has been wrong, a long gap before the start may be another step of it, and no time that has passed. Gaps still count
+/// in part, or a server that restarts often would let nothing expire.
+fn limit_gaps(names: &mut [Dated], start: Time, gap_max_ns: i64) {
+    let (mut next, mut since) = (start, start);
+    for it in names.iter_mut().rev().filter(|it| it.since < start) {
+        since -= (next - it.since).min(gap_max_ns);
+        next = std::mem::replace(&mut it.since, since);
+    }
 }
 
 /// When what was replaced at that time is deleted.
@@ -76,7 +98,7 @@ pub(super) async fn run(context: &Context, folder: &Folder, known: &[Loss]) -> R
     let holding = Vec::from_iter(losses.iter().copied().filter(holds));
     let held_until = holding.last().map_or(0, |loss| loss.point_time);
 
-    let names = dated(&prevailing(&points), context.calendar.now());
+    let names = dated(&prevailing(&points), &context.calendar);
     let is_old = |it: &Dated| it.name.kind == PointKind::Complete && it.since <= cutoff;
     let mut needed = Needed::default();
     let (mut first_recent, mut damaged) = (None, Vec::new());
@@ -140,9 +162,13 @@ impl Needed {
 mod tests {
     use super::*;
 
+    fn of_dates(dates: &[Time], now: Time) -> Vec<Dated> {
+        in_order(dates.iter().map(|&date| PointName::new(date, date, PointKind::Complete)), now)
+    }
+
     #[test]
     fn the_points_up_to_a_loss_are_due_only_when_that_is_forgotten() {
-        let names = dated(&[10, 20, 30].map(|time| PointName::new(time, time, PointKind::Complete)), 30);
+        let names = of_dates(&[10, 20, 30], 30);
         let loss = |point_time, forgotten_at| Loss { point_time, forgotten_at };
         assert_eq!(next(&names, &[], 0), Some(20));
         assert_eq!(next(&names, &[loss(20, None)], 0), None);
@@ -154,8 +180,15 @@ mod tests {
 
     #[test]
     fn a_date_that_is_ahead_holds_no_successor_up_and_one_that_is_behind_ages_no_predecessor() {
-        let names = [20, 900, 30, 5, 40].map(|date| PointName { date, ..PointName::new(0, 0, PointKind::Complete) });
-        assert_eq!(Vec::from_iter(dated(&names, 50).iter().map(|it| it.since)), [20, 900, 30, 30, 40]);
-        assert_eq!(next(&dated(&names, 50), &[], 0), Some(30));
+        let names = of_dates(&[20, 900, 30, 5, 40], 50);
+        assert_eq!(Vec::from_iter(names.iter().map(|it| it.since)), [20, 900, 30, 30, 40]);
+        assert_eq!(next(&names, &[], 0), Some(30));
+    }
+
+    #[test]
+    fn long_gaps_count_in_part_before_the_start_and_in_full_behind_it() {
+        let mut names = of_dates(&[10, 15, 900, 200, 203, 350], 400);
+        limit_gaps(&mut names, 300, 10);
+        assert_eq!(Vec::from_iter(names.iter().map(|it| it.since)), [272, 277, 900, 287, 290, 350]);
     }
 }

@@ -77,7 +77,7 @@ pub(super) async fn mark(
         archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
         names.push(mark);
     }
-    Ok(dated(&names, now).pop().expect("it ends with the mark"))
+    Ok(dated(&names, &context.calendar).pop().expect("it ends with the mark"))
 }
 
 /// Takes the flag off a folder whose stream `exists`, or that is gone altogether, and ends its mark.

@@ -131,7 +131,7 @@ impl Chain {
             self.losses.record(&context.archive, stream, point, is_memory).await?;
         }
         self.before_loss = self.before_loss.max(last_lost);
-        let names = expiry::dated(&names, context.calendar.now());
+        let names = expiry::dated(&names, &context.calendar);
         (self.expires_at, self.is_loaded) =
             (expiry::next(&names, &history.losses, context.calendar.retention_ns), true);
         Ok(())

@@ -121,8 +121,12 @@ fn what_was_dated_ahead_expires_once_the_clock_is_right() {
 
 #[test]
 fn what_was_dated_back_lets_nothing_expire_after_a_restart() {
-    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(0));
-    let mut origin = Origin::start_by(&clock, &archive, "");
+    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(-MONTH));
+    let mut origin = Origin::start_by(&clock, &archive, "retention: 100h");
+    origin.create("IDLE", &json!({}));
+    origin.fill("IDLE", 1, 10);
+    back_up(&origin.server);
+    clock.set_ahead_by(0);
     for stream in ["S", "EARLY", "LATE"] {
         origin.create(stream, &json!({}));
         origin.fill(stream, 1, 10);
@@ -131,15 +135,20 @@ fn what_was_dated_back_lets_nothing_expire_after_a_restart() {
     origin.api.expect("STREAM.DELETE.EARLY", &json!({}));
     back_up(&origin.server);
     let objects = archive.objects("data");
-    clock.set_ahead_by(-MONTH);
-    origin.api.expect("STREAM.PURGE.S", &json!({}));
-    origin.api.expect("STREAM.DELETE.LATE", &json!({}));
+    clock.set_ahead_by(-3 * MONTH);
+    for request in ["PURGE.IDLE", "PURGE.S", "DELETE.LATE"] {
+        origin.api.expect(&format!("STREAM.{request}"), &json!({}));
+    }
     back_up(&origin.server);
-    origin.server.kill();
-    clock.set_ahead_by(0);
-    origin.restart();
-    back_up(&origin.server);
-    assert!(objects.len() >= 3 && objects.iter().all(|path| path.exists()), "{objects:?}");
+    for offset in [-2 * MONTH, 0] {
+        origin.server.kill();
+        clock.set_ahead_by(offset);
+        origin.restart();
+        back_up(&origin.server);
+        assert!(objects.len() >= 4 && objects.iter().all(|path| path.exists()), "{objects:?}");
+    }
+    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+    wait_until("only the last two points are left", TIMEOUT, || archive.objects("points").len() == 2);
 }
 
 #[test]
