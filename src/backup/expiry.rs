@@ -9,7 +9,6 @@ use std::ops::RangeInclusive;
 
 use super::archive::{ATTEMPT_TIMEOUT, Archive, History};
 use super::calendar::Calendar;
-use super::confirmation::SKEW_NS;
 use super::context::Context;
 use super::losses::date_forgotten;
 use super::names::{Folder, Loss, PointKind, PointName, prevailing};
@@ -45,9 +44,10 @@ pub(super) struct Dated {
 /// Takes the prevailing names of a folder, and leaves out those that no server has dated.
 pub(super) fn dated(names: &[PointName], calendar: &Calendar) -> Vec<Dated> {
     let mut all = in_order(names.iter().copied().filter(|name| name.kind != PointKind::Forgotten), calendar.now());
-    let goes_back = |pair: &[Dated]| pair[0].name.date - pair[1].name.date > SKEW_NS;
+    let slack_ns = calendar.retention_ns / SLACK_PARTS;
+    let goes_back = |pair: &[Dated]| pair[0].name.date - pair[1].name.date > slack_ns;
     if let Some(last_sound) = all.windows(2).position(goes_back) {
-        limit_gaps(&mut all[last_sound + 1..], calendar.start_time(), calendar.retention_ns / SLACK_PARTS);
+        limit_gaps(&mut all[last_sound + 1..], calendar.start_time(), slack_ns);
     }
     all
 }
@@ -65,7 +65,7 @@ fn in_order(names: impl Iterator<Item = PointName>, now: Time) -> Vec<Dated> {
 }
 
 /// Where a clock has been wrong, a long gap before the start may be another step of it, and no time that has passed. Gaps still count
-/// in part, or a server that restarts often would let nothing expire.
+/// in part, or the points of a busy stream would pile up on a server that restarts often.
 fn limit_gaps(names: &mut [Dated], start: Time, gap_max_ns: i64) {
     let (mut next, mut since) = (start, start);
     for it in names.iter_mut().rev().filter(|it| it.since < start) {
