@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use super::archive::{ATTEMPT_TIMEOUT, Archive, History};
 use super::calendar::Calendar;
 use super::context::Context;
-use super::losses::date_forgotten;
+use super::losses::notice;
 use super::names::{Folder, Loss, PointKind, PointName, prevailing};
 use super::{Error, Result};
 use crate::base::clock::Time;
@@ -41,9 +41,9 @@ pub(super) struct Dated {
     pub(super) since: Time,
 }
 
-/// Takes the prevailing names of a folder, and leaves out those that no server has dated.
+/// Takes the prevailing names of a folder.
 pub(super) fn dated(names: &[PointName], calendar: &Calendar) -> Vec<Dated> {
-    let mut all = in_order(names.iter().copied().filter(|name| name.kind != PointKind::Forgotten), calendar.now());
+    let mut all = in_order(names, calendar.now());
     let slack_ns = calendar.retention_ns / SLACK_PARTS;
     let goes_back = |pair: &[Dated]| pair[0].name.date - pair[1].name.date > slack_ns;
     if let Some(last_sound) = all.windows(2).position(goes_back) {
@@ -54,14 +54,14 @@ pub(super) fn dated(names: &[PointName], calendar: &Calendar) -> Vec<Dated> {
 
 /// Of two names whose dates are in the wrong order, the first was dated ahead if that is still to come. Otherwise the second may have
 /// been dated back, and counts as no older than the first.
-fn in_order(names: impl Iterator<Item = PointName>, now: Time) -> Vec<Dated> {
+fn in_order(names: &[PointName], now: Time) -> Vec<Dated> {
     let mut latest = 0;
-    let each = |name: PointName| {
+    let each = |&name: &PointName| {
         let since = name.date.max(latest);
         latest = if name.date <= now { since } else { latest };
         Dated { name, since }
     };
-    names.map(each).collect()
+    names.iter().map(each).collect()
 }
 
 /// Where a clock has been wrong, a long gap before the start may be another step of it, and no time that has passed. Gaps still count
@@ -79,12 +79,15 @@ pub(super) fn due(replaced_at: Time, retention_ns: i64) -> Time {
     replaced_at.saturating_add(retention_ns).saturating_add(retention_ns / SLACK_PARTS)
 }
 
-/// When the first of these losses and points is. Each loss has a point. One that is [undated](Loss::UNDATED) is due at once, for its date.
+/// When the first of these losses and points is. Each loss has a point.
 pub(super) fn next(names: &[Dated], losses: &[Loss], retention_ns: i64) -> Option<Time> {
-    let last_loss = losses.iter().max_by_key(|loss| (loss.point_time, loss.forgotten_at.unwrap_or(Time::MAX)));
+    if losses.iter().any(Loss::awaits_notice) {
+        return Some(0);
+    }
+    let last_loss = losses.iter().max_by_key(|loss| (loss.point_time, loss.since().unwrap_or(Time::MAX)));
     let successors = names.iter().filter(|it| last_loss.is_none_or(|loss| loss.point_time < it.name.time)).skip(1);
     let replaced_at = successors.filter(|it| it.name.kind == PointKind::Complete).map(|it| it.since).min();
-    let forgotten_at = last_loss.and_then(|loss| loss.forgotten_at);
+    let forgotten_at = last_loss.and_then(Loss::since);
     forgotten_at.into_iter().chain(replaced_at).min().map(|time| due(time, retention_ns))
 }
 
@@ -92,9 +95,10 @@ pub(super) fn next(names: &[Dated], losses: &[Loss], retention_ns: i64) -> Optio
 pub(super) async fn run(context: &Context, folder: &Folder, known: &[Loss]) -> Result<Outcome> {
     let (archive, retention_ns, cutoff) = (&context.archive, context.calendar.retention_ns, context.calendar.cutoff());
     let History { points, mut losses } = archive.history(folder).await?;
-    date_forgotten(archive, folder, &mut losses, context.calendar.now()).await?;
+    // An archive that is too full for that must still get room.
+    let noticed = notice(archive, folder, &mut losses, context.calendar.now()).await;
     let losses = BTreeSet::from_iter([known, &losses].concat());
-    let holds = |loss: &Loss| loss.forgotten_at.is_none_or(|time| time > cutoff) && loss.has_point(&points);
+    let holds = |loss: &Loss| loss.since().is_none_or(|time| time > cutoff) && loss.has_point(&points);
     let holding = Vec::from_iter(losses.iter().copied().filter(holds));
     let held_until = holding.last().map_or(0, |loss| loss.point_time);
 
@@ -128,6 +132,7 @@ pub(super) async fn run(context: &Context, folder: &Folder, known: &[Loss]) -> R
     // A loss goes with its point. Until then it tells that the next ones may have expired.
     let ended = losses.into_iter().filter(|loss| loss.last_point(&points).is_none_or(|name| has_expired(name.time)));
     archive.delete(&Vec::from_iter(ended.map(|loss| folder.loss(loss)))).await?;
+    noticed?;
     Ok(Outcome { next: next(&names[names.iter().rposition(is_old).unwrap_or(0)..], &holding, retention_ns), damaged })
 }
 
@@ -163,19 +168,22 @@ mod tests {
     use super::*;
 
     fn of_dates(dates: &[Time], now: Time) -> Vec<Dated> {
-        in_order(dates.iter().map(|&date| PointName::new(date, date, PointKind::Complete)), now)
+        in_order(&Vec::from_iter(dates.iter().map(|&date| PointName::new(date, date, PointKind::Complete))), now)
     }
 
     #[test]
     fn the_points_up_to_a_loss_are_due_only_when_that_is_forgotten() {
         let names = of_dates(&[10, 20, 30], 30);
-        let loss = |point_time, forgotten_at| Loss { point_time, forgotten_at };
+        let loss = |point_time, forgotten_at| Loss { point_time, forgotten_at, noticed_at: forgotten_at };
         assert_eq!(next(&names, &[], 0), Some(20));
         assert_eq!(next(&names, &[loss(20, None)], 0), None);
         assert_eq!(next(&names, &[loss(10, None)], 0), Some(30));
         assert_eq!(next(&names, &[loss(20, None), loss(20, Some(25))], 0), None);
         assert_eq!(next(&names, &[loss(10, Some(25)), loss(20, None)], 0), None);
         assert_eq!(next(&names, &[loss(10, Some(25)), loss(20, Some(27))], 0), Some(27));
+        for (noticed_at, due) in [(None, 0), (Some(24), 25), (Some(26), 26)] {
+            assert_eq!(next(&names, &[Loss { noticed_at, ..loss(20, Some(25)) }], 0), Some(due));
+        }
     }
 
     #[test]

@@ -13,10 +13,11 @@
 use std::collections::HashSet;
 
 use super::archive::{Archive, History};
+use super::confirmation::SKEW_NS;
 use super::names::{Folder, Loss, PointName, bypassed};
 use super::writer::{Stream, describe};
 use super::{Error, Result};
-use crate::base::clock::Time;
+use crate::base::clock::{Time, calendar};
 use crate::jetstream::api::time::WireTime;
 
 /// Those of one stream that are not forgotten.
@@ -52,7 +53,7 @@ impl Losses {
         point: PointName,
         is_memory: bool,
     ) -> Result<()> {
-        let loss = Loss { point_time: point.time, forgotten_at: None };
+        let loss = Loss::new(point.time);
         if !is_memory && !self.recorded.contains(&loss) {
             archive.put_sealed(&stream.folder.loss(loss), []).await.map_err(|error| {
                 let time = WireTime(Some(point.date)).text();
@@ -87,35 +88,36 @@ impl Losses {
     }
 }
 
-/// Returns whether any was not forgotten yet.
+/// Returns whether any was not forgotten yet, or only by a clock that was ahead.
 pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History) -> Result<bool> {
-    let all = Vec::from_iter(unforgotten(&history.losses).copied().chain(unrecorded(history)));
+    let is_kept = |loss: &Loss| loss.forgotten_at.max(loss.noticed_at).is_none_or(|at| at > calendar() + SKEW_NS);
+    let all = Vec::from_iter(history.losses.iter().copied().filter(is_kept).chain(unrecorded(history)));
     for &loss in &all {
-        rename(archive, folder, loss, Loss::UNDATED).await?;
+        rename(archive, folder, loss, Loss { forgotten_at: Some(calendar()), ..Loss::new(loss.point_time) }).await?;
     }
     Ok(!all.is_empty())
 }
 
-/// Begins the retention of those that have been forgotten. The clock of the command may have been behind by more than that.
-pub(super) async fn date_forgotten(archive: &Archive, folder: &Folder, all: &mut [Loss], now: Time) -> Result<()> {
-    for loss in all.iter_mut().filter(|loss| loss.forgotten_at == Some(Loss::UNDATED)) {
-        *loss = rename(archive, folder, *loss, now).await?;
+/// Begins the retention of those that have been forgotten since the last listing. After an error they are still kept.
+pub(super) async fn notice(archive: &Archive, folder: &Folder, all: &mut [Loss], now: Time) -> Result<()> {
+    for loss in all.iter_mut().filter(|loss| loss.awaits_notice()) {
+        let noticed = Loss { noticed_at: Some(now), ..*loss };
+        rename(archive, folder, *loss, noticed).await?;
+        *loss = noticed;
     }
     Ok(())
 }
 
-async fn rename(archive: &Archive, folder: &Folder, loss: Loss, forgotten_at: Time) -> Result<Loss> {
-    let renamed = Loss { forgotten_at: Some(forgotten_at), ..loss };
-    archive.put_sealed(&folder.loss(renamed), []).await?;
-    archive.delete(&[folder.loss(loss)]).await?;
-    Ok(renamed)
+async fn rename(archive: &Archive, folder: &Folder, from: Loss, to: Loss) -> Result<()> {
+    archive.put_sealed(&folder.loss(to), []).await?;
+    archive.delete(&[folder.loss(from)]).await
 }
 
 /// Those that only the names of points show so far.
 pub(super) fn unrecorded(History { points, losses }: &History) -> impl Iterator<Item = Loss> {
     let known = HashSet::<Time>::from_iter(losses.iter().filter_map(|loss| Some(loss.last_point(points)?.time)));
     let times = bypassed(points).into_iter().filter(move |time| !known.contains(time));
-    times.map(|point_time| Loss { point_time, forgotten_at: None })
+    times.map(Loss::new)
 }
 
 fn unforgotten(all: &[Loss]) -> impl Iterator<Item = &Loss> {

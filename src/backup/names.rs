@@ -74,7 +74,7 @@ pub(super) enum PointKind {
     Deleted,
     /// The stream is gone, and nothing says that it was deleted.
     Lost,
-    /// The operator has given a lost stream up. The clock of that command counts for no expiry, so a server adds a deletion.
+    /// The operator has given a lost stream up. The clock of that command may be behind, so a server adds a deletion.
     Forgotten,
     /// It is there again.
     Back,
@@ -84,8 +84,10 @@ pub(super) enum PointKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Loss {
     pub(super) point_time: Time,
-    /// [`Loss::UNDATED`] until a server has noticed it.
+    /// By the clock of the command.
     pub(super) forgotten_at: Option<Time>,
+    /// When a server has first seen that.
+    pub(super) noticed_at: Option<Time>,
 }
 
 impl Protocol {
@@ -173,9 +175,9 @@ impl Folder {
         format!("{self}/{POINTS}/{:019}-{}{rank}{watermark}{oldest}{known_until}{date}{kind}", name.time, name.parent)
     }
 
-    pub(super) fn loss(&self, Loss { point_time, forgotten_at }: Loss) -> String {
-        let forgotten_at = forgotten_at.map(|time| format!("-{time}")).unwrap_or_default();
-        format!("{self}/{POINTS}/{point_time:019}{forgotten_at}{LOSS}")
+    pub(super) fn loss(&self, Loss { point_time, forgotten_at, noticed_at }: Loss) -> String {
+        let dates = String::from_iter(forgotten_at.into_iter().chain(noticed_at).map(|time| format!("-{time}")));
+        format!("{self}/{POINTS}/{point_time:019}{dates}{LOSS}")
     }
 
     pub(super) fn data(&self, (time, random): (Time, u64)) -> String {
@@ -271,7 +273,18 @@ impl PointName {
 }
 
 impl Loss {
-    pub(super) const UNDATED: Time = 0;
+    pub(super) fn new(point_time: Time) -> Self {
+        Self { point_time, forgotten_at: None, noticed_at: None }
+    }
+
+    pub(super) fn awaits_notice(&self) -> bool {
+        self.forgotten_at.is_some() && self.noticed_at.is_none()
+    }
+
+    /// When its retention has begun. Either clock may have been behind by more than that.
+    pub(super) fn since(&self) -> Option<Time> {
+        Some(self.forgotten_at?.max(self.noticed_at?))
+    }
 
     /// The last complete one from before it. Somebody else may have deleted its own, or all.
     pub(super) fn last_point(&self, points: &[PointName]) -> Option<PointName> {
@@ -286,8 +299,9 @@ impl Loss {
     /// The reverse of [`Folder::loss`], for the last part of a path.
     pub(super) fn parse(name: &str) -> Option<Self> {
         match parse_times(name.strip_suffix(LOSS)?)?[..] {
-            [point_time] => Some(Self { point_time, forgotten_at: None }),
-            [point_time, forgotten_at] => Some(Self { point_time, forgotten_at: Some(forgotten_at) }),
+            [point_time, ref dates @ ..] if dates.len() <= 2 => {
+                Some(Self { point_time, forgotten_at: dates.first().copied(), noticed_at: dates.get(1).copied() })
+            }
             _ => None,
         }
     }
@@ -396,8 +410,12 @@ mod tests {
     #[test]
     fn the_names_of_losses_are_fixed_and_pass_for_no_point() {
         let folder = Folder::new(&Source::new(Protocol::JetStream, &[1; 8]), "A", "S", 1);
-        for (text, forgotten_at) in [("0000000000000000020.loss", None), ("0000000000000000020-30.loss", Some(30))] {
-            let loss = Loss { point_time: 20, forgotten_at };
+        for (text, forgotten_at, noticed_at) in [
+            ("0000000000000000020.loss", None, None),
+            ("0000000000000000020-30.loss", Some(30), None),
+            ("0000000000000000020-30-25.loss", Some(30), Some(25)),
+        ] {
+            let loss = Loss { point_time: 20, forgotten_at, noticed_at };
             assert_eq!((Loss::parse(text), PointName::parse(text)), (Some(loss), None));
             assert_eq!(folder.loss(loss), format!("{folder}/points/{text}"));
         }

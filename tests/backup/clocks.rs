@@ -152,28 +152,33 @@ fn what_was_dated_back_lets_nothing_expire_after_a_restart() {
 }
 
 #[test]
-fn forgetting_by_a_clock_that_is_behind_keeps_all_for_the_retention() {
-    let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(-MONTH));
-    let mut origin = Origin::start_by(&clock, &archive, "retention: 100h");
-    origin.create("S", &json!({}));
-    back_up(&origin.server);
-    let snapshot = origin.snapshot();
-    origin.create("LOST", &json!({}));
-    ["S", "LOST"].into_iter().for_each(|subject| origin.fill(subject, 1, 10));
-    back_up(&origin.server);
-    let (objects, source) = (archive.objects("data"), archive.entry("S")["source"].clone());
-    origin.restore_volume(&snapshot);
-    origin.server.kill();
-    let variables = clock.variables();
-    let forget = ["backup", "forget", &archive.url, "--source", source.as_str().unwrap()];
-    let said = run_within(TIMEOUT, &forget, &variables.each_ref().map(|(name, value)| (*name, &**value))).stdout;
-    assert!(said.contains("1 folder of lost streams, and the lost changes of 1 stream"), "{said}");
-    clock.set_ahead_by(0);
-    origin.restart();
-    back_up(&origin.server);
-    assert!(objects.len() >= 2 && objects.iter().all(|path| path.exists()), "{objects:?}");
-    origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
-    wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
+fn one_clock_that_is_behind_lets_nothing_expire_that_was_just_forgotten() {
+    for (of_command, of_server) in [(-MONTH, 0), (0, -MONTH)] {
+        let (archive, clock) = (Archive::directory(), FakeClock::ahead_by(-2 * MONTH));
+        let mut origin = Origin::start_by(&clock, &archive, "retention: 100h");
+        origin.create("S", &json!({}));
+        back_up(&origin.server);
+        let snapshot = origin.snapshot();
+        origin.create("LOST", &json!({}));
+        ["S", "LOST"].into_iter().for_each(|subject| origin.fill(subject, 1, 10));
+        back_up(&origin.server);
+        let (objects, source) = (archive.objects("data"), archive.entry("S")["source"].clone());
+        origin.restore_volume(&snapshot);
+        origin.server.kill();
+        clock.set_ahead_by(of_command);
+        let variables = clock.variables();
+        let forget = ["backup", "forget", &archive.url, "--source", source.as_str().unwrap()];
+        let said = run_within(TIMEOUT, &forget, &variables.each_ref().map(|(name, value)| (*name, &**value))).stdout;
+        assert!(said.contains("1 folder of lost streams, and the lost changes of 1 stream"), "{said}");
+        for offset in [of_server, 0] {
+            clock.set_ahead_by(offset);
+            origin.restart();
+            back_up(&origin.server);
+            assert!(objects.len() >= 2 && objects.iter().all(|path| path.exists()), "{objects:?}");
+        }
+        origin.config.reload(&origin.server, &Origin::text(&archive, BRIEFLY));
+        wait_until("only the last point is left", TIMEOUT, || archive.objects("points").len() == 1);
+    }
 }
 
 #[test]
