@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use super::archive::{ATTEMPT_TIMEOUT, Archive, History};
 use super::calendar::Calendar;
 use super::context::Context;
-use super::losses::notice;
+use super::losses::Losses;
 use super::names::{Folder, Loss, PointKind, PointName, prevailing};
 use super::{Error, Result};
 use crate::base::clock::Time;
@@ -92,12 +92,11 @@ pub(super) fn next(names: &[Dated], losses: &[Loss], retention_ns: i64) -> Optio
 }
 
 /// `known` are the losses of the listing before. One listing can miss both names of a loss that is being forgotten, but two cannot.
-pub(super) async fn run(context: &Context, folder: &Folder, known: &[Loss]) -> Result<Outcome> {
+pub(super) async fn run(context: &Context, folder: &Folder, known: &mut Losses) -> Result<Outcome> {
     let (archive, retention_ns, cutoff) = (&context.archive, context.calendar.retention_ns, context.calendar.cutoff());
     let History { points, mut losses } = archive.history(folder).await?;
-    // An archive that is too full for that must still get room.
-    let noticed = notice(archive, folder, &mut losses, context.calendar.now()).await;
-    let losses = BTreeSet::from_iter([known, &losses].concat());
+    let noticed = known.notice(archive, folder, &mut losses, context.calendar.now()).await;
+    let losses = BTreeSet::from_iter([known.recorded(), &losses].concat());
     let holds = |loss: &Loss| loss.since().is_none_or(|time| time > cutoff) && loss.has_point(&points);
     let holding = Vec::from_iter(losses.iter().copied().filter(holds));
     let held_until = holding.last().map_or(0, |loss| loss.point_time);

@@ -10,7 +10,7 @@
 //! A machine that is restored with its memory knows nothing of its last point, and compares nothing with it. The next listing shows that
 //! it has [`bypassed`] that. One comes when its clock is set, and in any case before a point expires.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use super::archive::{Archive, History};
 use super::confirmation::SKEW_NS;
@@ -20,12 +20,15 @@ use super::{Error, Result};
 use crate::base::clock::{Time, calendar};
 use crate::jetstream::api::time::WireTime;
 
-/// Those of one stream that are not forgotten.
+/// Those of one stream.
 #[derive(Default)]
 pub(super) struct Losses {
+    /// Those that are not forgotten.
     recorded: Vec<Loss>,
     /// That of the last one which the log has named.
     logged: Option<Time>,
+    /// When forgotten ones were noticed, where the archive has refused to record that.
+    noticed: BTreeMap<Loss, Time>,
 }
 
 impl Losses {
@@ -71,6 +74,26 @@ impl Losses {
         Ok(!archive.has(&folder.loss(*oldest)).await?)
     }
 
+    /// Begins the retention of those `listed` that have just been forgotten, also if it fails: the archive may be full, and need the room.
+    pub(super) async fn notice(
+        &mut self,
+        archive: &Archive,
+        folder: &Folder,
+        listed: &mut [Loss],
+        now: Time,
+    ) -> Result<()> {
+        let (former, mut outcome) = (std::mem::take(&mut self.noticed), Ok(()));
+        for loss in listed.iter_mut().filter(|loss| loss.awaits_notice()) {
+            let (from, noticed_at) = (*loss, former.get(loss).copied().unwrap_or(now));
+            loss.noticed_at = Some(noticed_at);
+            if let Err(error) = rename(archive, folder, from, *loss).await {
+                self.noticed.insert(from, noticed_at);
+                outcome = Err(error);
+            }
+        }
+        outcome
+    }
+
     fn log(&mut self, Stream { identity, folder, .. }: &Stream, point: PointName, is_kept: bool) {
         if self.logged >= Some(point.time) {
             return;
@@ -96,16 +119,6 @@ pub(super) async fn forget(archive: &Archive, folder: &Folder, history: &History
         rename(archive, folder, loss, Loss { forgotten_at: Some(calendar()), ..Loss::new(loss.point_time) }).await?;
     }
     Ok(!all.is_empty())
-}
-
-/// Begins the retention of those that have been forgotten since the last listing. After an error they are still kept.
-pub(super) async fn notice(archive: &Archive, folder: &Folder, all: &mut [Loss], now: Time) -> Result<()> {
-    for loss in all.iter_mut().filter(|loss| loss.awaits_notice()) {
-        let noticed = Loss { noticed_at: Some(now), ..*loss };
-        rename(archive, folder, *loss, noticed).await?;
-        *loss = noticed;
-    }
-    Ok(())
 }
 
 async fn rename(archive: &Archive, folder: &Folder, from: Loss, to: Loss) -> Result<()> {

@@ -60,24 +60,36 @@ pub(super) fn is_dated_ahead(context: &Context, mark: PointName) -> bool {
     mark.kind == PointKind::Deleted && context.calendar.is_ahead(mark.date)
 }
 
-/// Makes sure that the prevailing `names` of a folder end with a mark of that kind, and returns that.
+/// Makes sure that the prevailing `names` of a folder end with a mark of that kind, and returns that. If the archive refuses one behind
+/// that of the operator, it may be full and needs the room. Then that counts from now on, for as long as it is `known`.
 pub(super) async fn mark(
     context: &Context,
     folder: &Folder,
     mut names: Vec<PointName>,
     kind: PointKind,
+    known: Option<Dated>,
     meta_lead: Option<(Place, u64)>,
 ) -> Result<Dated> {
-    let (archive, now, last) = (&context.archive, context.calendar.now(), names.last().copied());
+    let (now, last) = (context.calendar.now(), names.last().copied());
     let rank = confirm(context, meta_lead).await?;
+    let forgotten = last.filter(|name| name.kind == PointKind::Forgotten);
+    if let Some(known) = known.filter(|it| Some(it.name) == forgotten) {
+        return Ok(known);
+    }
     if last.is_none_or(|name| name.kind != kind || is_dated_ahead(context, name)) {
         let mark = PointName::after(last, now, rank, 2 * SKEW_NS, kind);
-        archive.create_folder(folder).await?;
-        archive.put_sealed(&folder.flag(), []).await?;
-        archive.put(&folder.source, &folder.point(mark), Vec::new()).await?;
+        if let Err(error) = put(&context.archive, folder, mark).await {
+            return forgotten.map(|name| Dated { name, since: now }).ok_or(error);
+        }
         names.push(mark);
     }
     Ok(dated(&names, &context.calendar).pop().expect("it ends with the mark"))
+}
+
+async fn put(archive: &Archive, folder: &Folder, mark: PointName) -> Result<()> {
+    archive.create_folder(folder).await?;
+    archive.put_sealed(&folder.flag(), []).await?;
+    archive.put(&folder.source, &folder.point(mark), Vec::new()).await
 }
 
 /// Takes the flag off a folder whose stream `exists`, or that is gone altogether, and ends its mark.

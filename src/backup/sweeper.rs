@@ -82,12 +82,10 @@ impl Sweeper {
         self.expired(context).next().is_some()
     }
 
-    fn expired(&self, context: &Context) -> impl Iterator<Item = &Folder> {
+    fn expired(&self, context: &Context) -> impl Iterator<Item = (&Folder, &Dated)> {
         let cutoff = context.calendar.cutoff();
-        let deleted = self.gone.iter().filter(|(_, mark)| mark.name.kind == PointKind::Deleted);
-        deleted
-            .filter(move |(_, mark)| mark.since <= cutoff || is_dated_ahead(context, mark.name))
-            .map(|(folder, _)| folder)
+        let deleted = self.gone.iter().filter(|(_, mark)| mark.name.kind.is_deletion());
+        deleted.filter(move |(_, mark)| mark.since <= cutoff || is_dated_ahead(context, mark.name))
     }
 
     /// Makes no request unless the existing streams have lately been replaced, a folder expires, or a stream is lost.
@@ -143,7 +141,7 @@ impl Sweeper {
                 || recorded.contains(&folder.deletion())
                 || has_nothing_to_keep(archive, &folder, last, meta.is_some()).await?;
             let kind = if is_deleted { PointKind::Deleted } else { PointKind::Lost };
-            let mark = mark(context, &folder, names, kind, meta_lead).await?;
+            let mark = mark(context, &folder, names, kind, None, meta_lead).await?;
             if is_deleted && !was_seen && Some(mark.name) != last {
                 tracing::info!("The stream of {folder} is gone; it counts as deleted, and expires after the retention");
             }
@@ -164,11 +162,12 @@ impl Sweeper {
 
     async fn delete_expired(&mut self, context: &Context, meta_lead: Option<(Place, u64)>) -> Result<()> {
         let cutoff = context.calendar.cutoff();
-        let expired = Vec::from_iter(self.expired(context).take(DELETIONS_MAX).cloned());
-        let each = async |folder| -> Result<_> {
+        let expired = self.expired(context).take(DELETIONS_MAX).map(|(folder, mark)| (folder.clone(), *mark));
+        let expired = Vec::from_iter(expired);
+        let each = async |(folder, known): (Folder, Dated)| -> Result<_> {
             // A restored volume may have brought it back for a while, under another meta leader.
             let names = context.archive.prevailing_names(&folder).await?;
-            let mark = mark(context, &folder, names, PointKind::Deleted, meta_lead).await?;
+            let mark = mark(context, &folder, names, PointKind::Deleted, Some(known), meta_lead).await?;
             if mark.since <= cutoff {
                 delete(&context.archive, &folder, mark.name).await?;
             }
@@ -203,12 +202,12 @@ impl Sweeper {
             let folders = HashSet::<Folder>::from_iter(all);
             self.to_unmark = marked.into_iter().filter(|it| existing.contains(it) || !folders.contains(it)).collect();
             // The operator may have removed one.
-            self.gone.retain(|folder, mark| mark.name.kind == PointKind::Deleted || folders.contains(folder));
+            self.gone.retain(|folder, mark| mark.name.kind.is_deletion() || folders.contains(folder));
             // The first point of a backup may still be under way. Most streams have no tier.
             let deleted = self.existed.iter().filter(|folder| !source.is_of_tiers || folders.contains(folder));
             let all = deleted.map(|folder| (folder, listed_at)).chain(folders.iter().zip(repeat(Instant::now())));
             let reviews_lost = std::mem::take(&mut self.reviews_lost);
-            let is_final = |mark: &Dated| mark.name.kind == PointKind::Deleted || !reviews_lost;
+            let is_final = |mark: &Dated| mark.name.kind.is_deletion() || !reviews_lost;
             let is_settled = |it| existing.contains(it) || self.gone.get(it).is_some_and(is_final);
             for (folder, due) in all.filter(|(folder, _)| !is_settled(*folder)) {
                 let suspect = Suspect { due, covered: self.round_at, was_seen: self.existed.contains(folder) };

@@ -210,7 +210,7 @@ impl Chain {
 
     /// Deletes what has expired. If the last point turns out to be damaged, the stream needs another.
     pub(super) async fn expire(&mut self, context: &Context, Stream { folder, .. }: &Stream) -> Result<()> {
-        let outcome = expiry::run(context, folder, self.losses.recorded()).await?;
+        let outcome = expiry::run(context, folder, &mut self.losses).await?;
         self.expires_at = outcome.next;
         if let Some(base) = &mut self.base {
             base.is_whole &= !outcome.damaged.contains(&base.name);

@@ -8,7 +8,7 @@ use std::{fs, thread};
 
 use serde_json::json;
 
-use super::{Archive, Origin, back_up, try_back_up};
+use super::{Archive, BRIEFLY, Origin, back_up, try_back_up};
 use crate::operation::metrics::Metrics;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
@@ -60,15 +60,16 @@ pub(super) fn endpoint(archive: &Archive) -> &str {
     &archive.variables[0].1
 }
 
-/// Passes a connection on to the server. `inspect` sees each piece of a request before that does.
-fn relay(mut client: TcpStream, endpoint: &str, mut inspect: impl FnMut(&str) + Send + 'static) {
+/// Passes a connection on to the server. `admits` sees each piece of a request before that does, and may end the connection.
+fn relay(mut client: TcpStream, endpoint: &str, mut admits: impl FnMut(&str) -> bool + Send + 'static) {
     let mut server = TcpStream::connect(endpoint.replace("http://", "")).expect("minio listens");
     let [mut from, mut to] = [&server, &client].map(|end| end.try_clone().expect("a descriptor"));
     thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Write)));
     thread::spawn(move || -> io::Result<()> {
         let mut piece = vec![0; 65_536];
-        while let count @ 1.. = client.read(&mut piece)? {
-            inspect(&String::from_utf8_lossy(&piece[..count]));
+        while let count @ 1.. = client.read(&mut piece)?
+            && admits(&String::from_utf8_lossy(&piece[..count]))
+        {
             server.write_all(&piece[..count])?;
         }
         server.shutdown(Shutdown::Write)
@@ -109,7 +110,10 @@ pub(super) fn holding_proxy(archive: &Archive) -> (String, Holder) {
     let shared = holder.clone();
     let proxy = listen(move |_, client| {
         let holder = shared.clone();
-        relay(client, &endpoint, move |request| holder.inspect(request));
+        relay(client, &endpoint, move |request| {
+            holder.inspect(request);
+            true
+        });
     });
     (proxy, holder)
 }
@@ -130,7 +134,7 @@ fn requests_that_the_bucket_asks_to_slow_down_are_repeated() {
             refused.send(()).expect("the test waits");
             return respond(client, status, |_| String::new());
         }
-        relay(client, &target, |_| ());
+        relay(client, &target, |_| true);
     });
     let mut origin = Origin::start_with(&Origin::text(&archive, "").replace(endpoint(&archive), &proxy));
     origin.create("S", &json!({}));
@@ -184,6 +188,37 @@ fn a_refused_login_shows_no_key_and_a_reload_makes_it_good() {
     origin.api.expect("STREAM.DELETE.S", &json!({}));
     origin.config.reload(&origin.server, &Origin::text(&archive, "interval: 100ms, retention: 100ms"));
     wait_until("its objects are gone", TIMEOUT, || archive.run("backup list", 0).is_empty());
+}
+
+#[test]
+fn a_bucket_that_is_full_gets_the_room_of_what_is_forgotten() {
+    let (_process, archive) = start();
+    let mut origin = Origin::start(&archive, "");
+    origin.create("S", &json!({}));
+    back_up(&origin.server);
+    let snapshot = origin.snapshot();
+    origin.create("LOST", &json!({}));
+    ["S", "LOST"].into_iter().for_each(|subject| origin.fill(subject, 1, 10));
+    back_up(&origin.server);
+    origin.restore_volume(&snapshot);
+    origin.server.kill();
+    assert!(archive.forget().contains("1 folder of lost streams, and the lost changes of 1 stream"));
+    let target = endpoint(&archive).to_owned();
+    let proxy = listen(move |_, client| {
+        let mut answers = client.try_clone().expect("a descriptor");
+        relay(client, &target, move |request| {
+            let is_upload = request.starts_with("PUT ");
+            if is_upload {
+                let _ = answers.write_all(b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+            }
+            !is_upload
+        });
+    });
+    origin.config.rewrite(&Origin::text(&archive, BRIEFLY).replace(endpoint(&archive), &proxy));
+    origin.restart();
+    wait_until("only the last point is left", 3 * TIMEOUT, || {
+        Vec::from_iter(archive.list().iter().map(|it| it["points"].clone())) == [1]
+    });
 }
 
 /// A page of a listing has 1,000 names.
