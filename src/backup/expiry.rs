@@ -81,6 +81,7 @@ pub(super) fn due(replaced_at: Time, retention_ns: i64) -> Time {
 
 /// When the first of these losses and points is. Each loss has a point.
 pub(super) fn next(names: &[Dated], losses: &[Loss], retention_ns: i64) -> Option<Time> {
+    // It is a run that notices them.
     if losses.iter().any(Loss::awaits_notice) {
         return Some(0);
     }
