@@ -2,7 +2,7 @@
 """Counts the instructions that a server executes for one message, outside the kernel, and prints a Markdown table.
 
 Needs `cargo build --release` and valgrind, which cannot follow io_uring: the servers use epoll. Other work on the
-machine hardly changes the counts. All rows take about two minutes.
+machine changes the counts too: beside a build they were up to two thirds higher. All rows take about two minutes.
 """
 
 import argparse
